@@ -335,8 +335,13 @@ async fn restore(session: &ReaderSession, args: &Args, target: &Path, output: Ou
     let deletion = if args.delete { Some(Deletion::plan(reader, &request, output).await?) } else { None };
     let resume = resume_advice(id, args, added);
     let requests = added.requests(request);
-    let (mut outcome, seconds, progress) = run_job(session.env(), reader, args, requests, &resume, output).await?;
+    let done = run_job(session.env(), reader, args, requests, &resume, output).await;
     drop(locked_reader);
+    // What --include has not found may be in another job.
+    if done.is_err() && !args.include.is_empty() {
+        warn_of_other_jobs(session, args, &parts, target);
+    }
+    let (mut outcome, seconds, progress) = done?;
     // The user may want only the deletions.
     outcome.has_excluded &= !args.delete;
     let deletion = match deletion {
