@@ -8,7 +8,7 @@ use crate::{
     emergencies::{lost_machine::recover, recovery_kits::keep},
     support::{
         agent::eventually,
-        fleet::{Fleet, Node, nuthatch, put},
+        fleet::{Fleet, Node, nuthatch, put, run},
         trees::restored_path,
     },
     web::fleet_page::Web,
@@ -40,6 +40,11 @@ fn folder_is_whole_by_every_way_of_restoring() {
     command_adds_the_other_job(&fleet, &main);
     page_adds_the_other_job(&fleet, &hourly);
     order_adds_the_other_job(&fleet);
+
+    // The newest snapshot has excluded the poster, but `main` would store it again.
+    let poster = fleet.file("source/work/art/poster.psd");
+    fleet.client("a", &["snapshot", "rewrite", "--remove", &poster, "--yes"]).fails(1, "invalid", &["still exists"]);
+
     let recovered = recover(&fleet, "new", &kit, &["--to", &fleet.file("back"), "--yes"]).well();
     assert_eq!(recovered["cautions"], json!([]));
     assert_whole(&restored_path(&fleet.path("source/work"), &fleet.path("back")));
@@ -67,6 +72,9 @@ fn command_adds_the_other_job(fleet: &Fleet, main: &serde_json::Value) {
     assert_whole(&fleet.path("out"));
 
     assert_eq!(restore("art", &["--path", "art"]).well()["files"], 1);
+    let unmatched =
+        run(&mut fleet.client_command("a", &["restore", &address, &fleet.file("psd"), "--include", "*.psd"]));
+    assert!(unmatched.code == 1 && unmatched.stderr.contains(&main.as_str().unwrap()[..8]), "{unmatched:?}");
     restore("none", &["--exclude", "*", "--exclude", "!*.pdf"]).fails(1, "not_found", &["every file"]);
     assert_eq!(fleet.client("a", &["dump", &address, "--target", &fleet.file("work.tar")]).code, 3);
 }

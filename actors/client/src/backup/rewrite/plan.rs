@@ -31,7 +31,7 @@ pub struct RewritePlan {
     pub unlisted_originals: Vec<SnapshotRecord>,
     /// The paths that no snapshot has, and that no rewrite has removed.
     pub unknown: Vec<PathBuf>,
-    /// The paths that the newest backup of their location has. Unless they are deleted, the next one has them too.
+    /// The paths that a job's newest backup of their location has. Unless they are deleted, its next one has them too.
     pub in_newest_backup: BTreeSet<PathBuf>,
     /// Further names of the removed files in any snapshot, under which their contents stay.
     pub other_names: BTreeSet<PathBuf>,

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use control::snapshots::in_time_order;
 use protocol::{
     ids::{ClientId, RepositoryId, SeriesId, SnapshotId},
+    job::JobId,
     path::PathBuf,
     replicated::SnapshotRecord,
 };
@@ -175,6 +176,8 @@ struct Planner {
     incomplete: BTreeSet<SnapshotId>,
     /// The requested paths that a snapshot has or has had.
     known_paths: BTreeSet<PathBuf>,
+    /// For each job, the removed paths in its newest backup of them. Each job has its own exclusions.
+    in_newest_backups: BTreeMap<Option<JobId>, BTreeSet<PathBuf>>,
     /// The series of the unlisted snapshots that have a removed path.
     unlisted_series: BTreeSet<SeriesId>,
     /// For each original, the snapshots that claim to replace it. The listed ones come first.
@@ -269,7 +272,7 @@ impl Planner {
     ) -> Result<(), RepoError> {
         let removal = rewriter.examine(snapshot).await?;
         self.note_paths(&removal);
-        self.note_newest_backup(snapshot, &removal);
+        self.note_newest_backup((record, snapshot), &removal);
         if removal.is_empty() {
             if !snapshot.commit.held.is_empty() && !is_unfinished(record, chain) && !record.is_pinned() {
                 self.parts.push(record.clone());
@@ -322,15 +325,15 @@ impl Planner {
         }
     }
 
-    /// Updates the paths in the newest backup. Snapshots must come oldest first. A replacement counts as the backup
-    /// once its original is forgotten.
-    fn note_newest_backup(&mut self, snapshot: &Snapshot, removal: &Removal) {
+    /// Updates the paths in the newest backup of a job. Snapshots must come oldest first. A replacement counts as the
+    /// backup once its original is forgotten.
+    fn note_newest_backup(&mut self, (record, snapshot): (&SnapshotRecord, &Snapshot), removal: &Removal) {
         let has_listed_original = snapshot.manifest.original().is_some_and(|it| self.listed.contains(&it.id));
         if !snapshot.commit.complete || snapshot.is_foreign() || has_listed_original {
             return;
         }
         let sources: BTreeSet<PathBuf> = repo::sources(snapshot).collect();
-        let in_newest_backup = &mut self.plan.in_newest_backup;
+        let in_newest_backup = self.in_newest_backups.entry(record.commit.series.job()).or_default();
         in_newest_backup.retain(|path| !path.ancestors().any(|above| sources.contains(above)));
         in_newest_backup.extend(removal.found.iter().chain(&removal.matched).cloned());
     }
@@ -381,7 +384,8 @@ impl Planner {
 
     /// Completes the plan. The parts that were set aside become dispensable if their series has an affected snapshot.
     fn finish(self) -> RewritePlan {
-        let Self { mut plan, parts, listed, known_paths, unlisted_series: mut series, .. } = self;
+        let Self { mut plan, parts, listed, known_paths, in_newest_backups, unlisted_series: mut series, .. } = self;
+        plan.in_newest_backup = in_newest_backups.into_values().flatten().collect();
         series.extend(plan.affected.iter().map(|it| it.record.commit.series));
         for record in parts.into_iter().filter(|part| series.contains(&part.commit.series)) {
             if listed.contains(&record.id) {

@@ -239,7 +239,7 @@ impl Outcome {
         if let Stage::Preview { undeleted, .. } = &self.stage {
             for path in undeleted.iter().take(LISTED_MAX) {
                 let path = safe_path(path);
-                text += &format!("Warning: {path} still exists. First delete it, or exclude it and back up once.\n");
+                text += &format!("Warning: {path} still exists. First delete it, or exclude it and run each job.\n");
             }
             text += &more(undeleted.len());
         }

@@ -75,6 +75,7 @@ pub fn still_exist(undeleted: &[PathBuf]) -> CliError {
         names += &format!(" and {} more", human::count((undeleted.len() - NAMED_MAX) as u64));
     }
     let (exist, them) = if undeleted.len() == 1 { ("exists", "it") } else { ("exist", "them") };
-    CliError::invalid(format!("{names} still {exist}, so the next backup would store {them} again"))
-        .hint(format!("Delete {them}, or exclude {them} and back up once. Then run this command again."))
+    CliError::invalid(format!("{names} still {exist}, so the next backup would store {them} again")).hint(format!(
+        "Delete {them}, or exclude {them} from all jobs and run each job once. Then run this command again."
+    ))
 }
