@@ -25,7 +25,7 @@ const NAMES_TRIED_MAX: u32 = 1000;
 pub(super) struct Plan {
     /// One for the snapshot on the page, and one for each other job that supplies what it has left out.
     pub(super) requests: Vec<RestoreRequest>,
-    /// What the other jobs supply, and what they hold that is not restored.
+    /// The parts that the other jobs supply, and those that are not restored.
     pub(super) notices: Vec<Notice>,
     /// Whether nothing that other jobs hold is left out.
     pub(super) is_whole: bool,

@@ -15,7 +15,7 @@ use protocol::path::{Path, PathBuf, to_host};
 /// The files that an error names. The rest are counted.
 const NAMED_MAX: usize = 5;
 
-/// What a rewrite removes.
+/// The paths and patterns that a rewrite removes.
 pub struct Targets {
     pub paths: Vec<PathBuf>,
     pub patterns: Vec<String>,
