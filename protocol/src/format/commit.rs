@@ -210,6 +210,22 @@ impl CommitBody {
         self
     }
 
+    /// The extension, empty, of an import whose original was pinned.
+    const PIN_REQUEST: u32 = 12;
+
+    /// Whether this imports a snapshot that was pinned. That has no effect until an admin accepts the import.
+    pub fn requests_pin(&self) -> bool {
+        self.more.get(Self::PIN_REQUEST).is_some()
+    }
+
+    /// Marks the commit, if `is_requested`, as the import of a pinned snapshot.
+    pub fn with_pin_request(mut self, is_requested: bool) -> Self {
+        if is_requested {
+            self.more.set(Self::PIN_REQUEST, &());
+        }
+        self
+    }
+
     /// The time at which the files were backed up, by the client's clock. It is never later than the commit.
     pub fn taken_at(&self) -> UnixMillis {
         self.imported().map_or(self.at, |original| original.min(self.at))

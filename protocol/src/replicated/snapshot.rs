@@ -46,6 +46,8 @@ impl SnapshotRecord {
     const FINDINGS: u32 = 64;
     /// The extension that holds the sequence number of the snapshot that this one replaces. Cluster version 11.
     const REPLACES: u32 = 66;
+    /// The extension, empty, that the import of a pinned snapshot has in the preview of its acceptance.
+    pub const PIN_REQUESTED: u32 = 68;
 
     /// The sequence number of the snapshot that an admin has declared this one to replace.
     pub fn replaces(&self) -> Option<u64> {
