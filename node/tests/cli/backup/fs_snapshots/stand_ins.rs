@@ -20,7 +20,7 @@ pub fn install(machine: &Machine, programs: &[&str]) {
 fn lvm_snapshots_are_read_checked_and_removed() {
     let machine = Machine::with_disk("xfs");
     install(&machine, &["lvs", "lvcreate", "lvremove", "mount"]);
-    machine.set_hooks("echo new >disk/file; sed -i 's/overflows/invalid/; s/fills/full/' state");
+    machine.set_hooks("echo new >disk/file; sed -i 's/overflows/invalid/; s/fills/full/; s/breaks/garbage/' state");
     for (state, reading) in [
         ("thick", "disk=lvm"),
         ("thin compact", "disk=lvm"),
@@ -36,6 +36,9 @@ fn lvm_snapshots_are_read_checked_and_removed() {
         assert_eq!(machine.in_restored("cat file; ls ../snapshots; test ! -e ../c/fs-snapshots"), state);
     }
 
+    // The next backup removes the snapshot that this one cannot list.
+    machine.sh("echo thin breaks >state");
+    machine.back_up("--fs-snapshot required").fails(1, "invalid", &["cannot confirm that the thin pool vg0/pool"]);
     machine.sh("echo thick overflows >state");
     machine.back_up("--fs-snapshot required").fails(1, "invalid", &["vg0/data overflowed"]);
     machine.sh("echo thin fills >state");

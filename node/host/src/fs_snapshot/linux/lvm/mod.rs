@@ -204,9 +204,12 @@ impl Snapshot {
         if self.volume.is_thin() { self.check_thin() } else { self.check_thick() }
     }
 
-    /// Fails if the thin pool is fuller than `POOL_PERCENT_ABORT`. A pool whose state cannot be read passes.
+    /// Fails if the thin pool is fuller than `POOL_PERCENT_ABORT`, or its state cannot be read.
     fn check_thin(&self) -> Result<(), String> {
-        let Ok(pool) = current(&self.volume.vg_name, &self.volume.pool_lv) else { return Ok(()) };
+        let LogicalVolume { vg_name, pool_lv, .. } = &self.volume;
+        let pool = programs::retry(CHECK_TIMEOUT, || current(vg_name, pool_lv)).map_err(|error| {
+            format!("cannot confirm that the thin pool {vg_name}/{pool_lv} has free space: {error}")
+        })?;
         check_pool(&pool, POOL_PERCENT_ABORT)
             .map_err(|error| format!("{error}, so the snapshot in it was given up. Extend the pool"))
     }
