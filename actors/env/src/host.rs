@@ -37,14 +37,18 @@ pub trait Host: Send + Sync {
     }
     /// Runs a hook to completion. The error is a message for the user.
     async fn run(&self, action: Hook<'_>) -> Result<(), String>;
-    /// Runs a hook like `run`, and returns the warnings that it has addressed to the user.
-    async fn run_with_warnings(&self, action: Hook<'_>) -> Result<Vec<String>, String> {
-        self.run(action).await.map(|()| Vec::new())
+    /// Runs a hook ahead of a backup. After an error, the backup must not begin.
+    async fn run_before_backup(&self, action: Hook<'_>) -> Result<HookReport, String> {
+        self.run(action).await.map(|()| HookReport::default())
     }
     /// Empties the private scratch directory and returns its path. Blocks.
     fn scratch(&self) -> io::Result<PathBuf>;
     /// The files of the machine around this process's container, if a policy with these sources means that machine.
     fn outside_container(&self, _sources: &[PathBuf]) -> Option<Arc<dyn Files>> {
+        None
+    }
+    /// A warning for the user, if this process runs in a container that does not see its host's later mounts. Blocks.
+    fn missed_mounts_warning(&self) -> Option<String> {
         None
     }
     /// Takes a snapshot of each volume in the scope that can have one, and lists them in a journal on `disk`. Blocks.
@@ -60,6 +64,15 @@ pub trait Host: Send + Sync {
     fn record_disk_layout(&self, _sources: &[PathBuf]) -> Result<(), String> {
         Ok(())
     }
+}
+
+/// The messages of a hook after which a backup can go on.
+#[derive(Debug, Default)]
+pub struct HookReport {
+    /// The warnings that it has addressed to the user.
+    pub warnings: Vec<String>,
+    /// The reason for each dump that a built-in hook could not renew. They fail the run.
+    pub failed_dumps: Vec<String>,
 }
 
 /// A program in the machine's `actions` directory, which only root can write to.

@@ -3,7 +3,9 @@
 //! Invariant: a stub holds neither a script nor the program's path, so it stays valid when the program is upgraded or
 //! moved, and an agent never has to write to the directory of hooks.
 
-use std::{io, process::Command};
+use std::{io, path::Path, process::Command};
+
+use crate::text_file;
 
 /// The variable in which a hook finds the program that runs it.
 pub(crate) const PROGRAM_VARIABLE: &str = "NUTHATCH_PROGRAM";
@@ -52,6 +54,14 @@ impl BuiltInHook {
         command.args(["-c", self.script, self.name]);
         command
     }
+}
+
+/// Whether `program` is the unedited stub of a hook that makes dumps. Such a hook pauses nothing and keeps the previous
+/// dump if it fails, so the backup can go on. Nothing is known about a user's script, even if it calls that hook.
+pub(crate) fn is_dump_stub(name: &str, program: &Path) -> bool {
+    let Some(hook) = BuiltInHook::named(name).filter(|hook| hook.name.starts_with("dump-")) else { return false };
+    let stub = hook.stub();
+    text_file::read_bytes(program, stub.len() as u64).is_ok_and(|content| *content == stub.as_bytes())
 }
 
 /// A path of this process's program. It also works after an upgrade has replaced the file during a backup.

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use ::env::host::Hook;
+use ::env::host::{Hook, HookReport};
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _},
     process::{Child, ChildStderr, ChildStdout, Command},
@@ -49,26 +49,32 @@ impl Default for Hooks {
 impl Hooks {
     /// Runs a hook to completion. The error is a message for the user.
     pub async fn run(&self, action: Hook<'_>) -> Result<(), String> {
-        for warning in self.run_with_warnings(action).await? {
+        let report = self.run_with_report(action).await?;
+        for warning in report.warnings {
             tracing::warn!("the hook {} says: {WARNING_PREFIX}{warning}", action.name);
         }
-        Ok(())
+        if report.failed_dumps.is_empty() { Ok(()) } else { Err(report.failed_dumps.join("; ")) }
     }
 
-    /// Runs a hook to completion. Returns the lines of its stderr that are marked as warnings, and logs the others.
-    pub async fn run_with_warnings(&self, action: Hook<'_>) -> Result<Vec<String>, String> {
+    /// Runs a hook to completion. Returns the lines of its stderr that are marked as warnings, and logs the others. If a
+    /// built-in hook for dumps fails, that is no error, and those other lines are returned as the failed dumps.
+    pub async fn run_with_report(&self, action: Hook<'_>) -> Result<HookReport, String> {
         self.run_with_grace(action, TERMINATION_GRACE).await
     }
 
-    /// Runs a hook, and returns the warnings in its stderr. A hook that times out is asked to terminate, and its
-    /// process group is killed after `grace`.
-    async fn run_with_grace(&self, action: Hook<'_>, grace: Duration) -> Result<Vec<String>, String> {
+    /// A hook that times out is asked to terminate, and its process group is killed after `grace`.
+    async fn run_with_grace(&self, action: Hook<'_>, grace: Duration) -> Result<HookReport, String> {
         let name = control::policy::action(action.name)?;
         let refused = |error: io::Error| format!("cannot run the hook {}: {error}", self.0.join(&name).display());
         let program = self.trusted(&name);
         #[cfg(target_os = "linux")]
         let program = program.map_err(|error| built_in_hooks::advise_installation(&name, error));
-        let mut command = command(&program.map_err(refused)?);
+        let program = program.map_err(refused)?;
+        #[cfg(target_os = "linux")]
+        let makes_dumps = built_in_hooks::is_dump_stub(&name, &program);
+        #[cfg(not(target_os = "linux"))]
+        let makes_dumps = false;
+        let mut command = command(&program);
         #[cfg(target_os = "linux")]
         command.env(built_in_hooks::PROGRAM_VARIABLE, built_in_hooks::running_program());
         command
@@ -93,6 +99,7 @@ impl Hooks {
             tokio::select! { ended = child.wait() => ended, never = serve_pipes => never }
         })
         .await;
+        let has_timed_out = ended.is_err();
         let failure = match ended {
             Ok(ended) => {
                 group.has_ended();
@@ -116,19 +123,25 @@ impl Hooks {
 
         let stderr = output.finish().await;
         let stderr_tail = |bytes: usize| String::from_utf8_lossy(&stderr[stderr.len().saturating_sub(bytes)..]);
-        if let Some(how) = failure {
+        if !makes_dumps && let Some(how) = &failure {
             return Err(format!("the hook {name} {how}: {}", stderr_tail(ERROR_BYTES).trim())
                 .trim_end_matches(": ")
                 .into());
         }
-        let mut warnings = Vec::new();
+        let mut report = HookReport::default();
         for line in stderr_tail(WARNINGS_BYTES).lines().filter(|line| !line.trim().is_empty()) {
             match line.strip_prefix(WARNING_PREFIX) {
-                Some(warning) => warnings.push(warning.to_owned()),
+                Some(warning) => report.warnings.push(warning.to_owned()),
+                None if failure.is_some() => report.failed_dumps.push(format!("{name}: {line}")),
                 None => tracing::warn!("the hook {name} says: {line}"),
             }
         }
-        Ok(warnings)
+        if let Some(how) = failure
+            && (has_timed_out || report.failed_dumps.is_empty())
+        {
+            report.failed_dumps.push(format!("the hook {name} {how}"));
+        }
+        Ok(report)
     }
 
     /// Resolves a hook's path, and fails if another user could modify it.

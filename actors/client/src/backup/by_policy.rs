@@ -285,7 +285,7 @@ impl Client {
         cancel: CancellationToken,
     ) -> Result<Outcome, Failed> {
         let env = self.env.clone();
-        hooks::run_before(&env, job, &configuration.followed.layers, &progress, &cancel).await?;
+        hooks::run_before(&env, job, &configuration.followed.layers, finished, &progress, &cancel).await?;
         if !job.values.before.is_empty() && !job.values.after.is_empty() {
             snapshots.paused_by = Some(Box::new(job.clone()));
         }

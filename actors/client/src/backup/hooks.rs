@@ -22,7 +22,7 @@ use super::{
     fs_snapshot,
 };
 use crate::{
-    runs::{JobLog, PendingHooks, RunLog, last_backup_policy},
+    runs::{Finished, JobLog, PendingHooks, RunLog, last_backup_policy},
     state,
 };
 
@@ -64,11 +64,13 @@ pub(super) async fn report_failed_start(env: &Env, job: &JobName, policy: Option
     run_after(env, job, &hooks, None, outcome).await;
 }
 
-/// Runs the `before` hooks, and records that the `after` hooks are pending. `policy` is that of the machine.
+/// Runs the `before` hooks, and records that the `after` hooks are pending. `policy` is that of the machine. A failed
+/// dump is recorded in `finished`, so that it fails the run without keeping the other files from being stored.
 pub(super) async fn run_before(
     env: &Env,
     job: &Job,
     policy: &Layers,
+    finished: &mut Finished,
     progress: &Progress,
     cancel: &CancellationToken,
 ) -> Result<(), Failed> {
@@ -93,9 +95,13 @@ pub(super) async fn run_before(
     }
     for name in &values.before {
         let hook = Hook { name, variables: &variables, input: &[], timeout: values.action_timeout };
-        let done = cancel.run_until_cancelled(env.host.run_with_warnings(hook)).await;
+        let done = cancel.run_until_cancelled(env.host.run_before_backup(hook)).await;
         let done = done.ok_or_else(|| failed(RepoError::cancelled()))?;
-        for warning in done.map_err(|why| (Cause::BEFORE, RepoError::invalid(why)))? {
+        let report = done.map_err(|why| (Cause::BEFORE, RepoError::invalid(why)))?;
+        for reason in report.failed_dumps {
+            finished.fail(Cause::BEFORE, &reason);
+        }
+        for warning in report.warnings {
             // A command prints the warnings of its backup, and would show a logged warning twice.
             tracing::info!("the hook {name} warns: {warning}");
             progress.warn(warning);

@@ -49,6 +49,9 @@ impl Sources {
     pub fn find_on_host(env: &Env, layers: &Layers, protected: &ProtectedDirs, progress: &Progress) -> Self {
         let written: Vec<PathBuf> = layers.resolve().items("sources").iter().map(|item| (&item.text).into()).collect();
         let outside = env.host.outside_container(&written);
+        if let Some(warning) = env.host.missed_mounts_warning() {
+            progress.warn(warning);
+        }
         let sources = Self::find(&**outside.as_ref().unwrap_or(&env.files), layers, protected, progress);
         Self { outside, ..sources }
     }

@@ -19,6 +19,7 @@ use ::env::{Files, files::Directory};
 use rustix::fs::{Mode, OFlags};
 
 use super::{HostFiles, directory::HostDirectory, in_root};
+use crate::fs_snapshot::linux::mount_table::{self, Mount, MountTable};
 
 /// Names the directory at which the host's root is mounted.
 const VARIABLE: &str = "NUTHATCH_HOST_ROOT";
@@ -45,6 +46,25 @@ pub fn hides_host_processes() -> bool {
     let shares_process_ids = || fs::metadata("/proc/self/ns/pid").is_ok_and(|found| found.ino() == HOST_PID_NAMESPACE);
     let may_read_maps = || fs::OpenOptions::new().read(true).open("/proc/1/maps").is_ok();
     host_root().is_some() && !(shares_process_ids() && may_read_maps())
+}
+
+/// A warning, if this process is in a container that does not see the mounts which its host makes later.
+pub fn missed_mounts_warning() -> Option<String> {
+    let root = host_root()?;
+    let mounts = mount_table::read().ok()?;
+    let volume = private_volume(&mounts, &root)?;
+    Some(format!(
+        "This container misses any disk or share that its host has mounted or unlocked since the container started. \
+         Give its volume {} the propagation rslave, from a mount that is shared on the host.",
+        volume.point.display()
+    ))
+}
+
+/// A volume at or below `root` that receives no mounts. The host's own mounts inside a volume may be private by design.
+fn private_volume<'a>(mounts: &'a MountTable, root: &Path) -> Option<&'a Mount> {
+    let is_of_host = |point: &Path| point.starts_with(root) && mounts.contains_key(point);
+    let is_volume = |point: &Path| is_of_host(point) && !point.ancestors().skip(1).any(is_of_host);
+    mounts.values().find(|mount| !mount.receives_mounts && is_volume(&mount.point))
 }
 
 /// The host's files, if this process is in a container and no source names one of the container's own volumes.
@@ -130,5 +150,30 @@ impl Files for Outside {
 
     fn group(&self, id: u32) -> Option<OsString> {
         self.groups.get_or_init(|| self.accounts("/etc/group")).get(&id).cloned()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_private_volume_of_the_host_misses_mounts() {
+        for (point, tags, is_private) in [
+            ("/host", "", true),
+            ("/host/volume1", "", true),
+            ("/host/volume1", " master:1", false),
+            ("/host", " shared:1", false),
+            ("/hostel", "", false),
+        ] {
+            let text = format!(
+                "30 1 0:31 / / ro - overlay overlay ro\n\
+                 31 30 8:3 / {point} ro{tags} - ext4 /dev/sda3 rw\n\
+                 32 31 0:32 / {point}/inner rw - tmpfs none rw\n"
+            );
+            let mounts = mount_table::parse(text.as_bytes()).unwrap();
+            let found = private_volume(&mounts, Path::new("/host")).map(|mount| mount.point.as_path());
+            assert_eq!(found, is_private.then_some(Path::new(point)), "{point}{tags}");
+        }
     }
 }

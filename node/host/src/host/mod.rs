@@ -17,7 +17,7 @@ use std::{convert::Infallible, fs, io, path::PathBuf, time::Duration};
 use ::env::{
     Disk, Host,
     fs_snapshot::{Scope, Snapshots},
-    host::Hook,
+    host::{Hook, HookReport},
 };
 use jiff::tz::TimeZone;
 
@@ -80,13 +80,18 @@ impl Host for ThisHost {
         self.actions.run(action).await
     }
 
-    async fn run_with_warnings(&self, action: Hook<'_>) -> Result<Vec<String>, String> {
-        self.actions.run_with_warnings(action).await
+    async fn run_before_backup(&self, action: Hook<'_>) -> Result<HookReport, String> {
+        self.actions.run_with_report(action).await
     }
 
     #[cfg(target_os = "linux")]
     fn outside_container(&self, sources: &[protocol::path::PathBuf]) -> Option<std::sync::Arc<dyn ::env::Files>> {
         crate::files::container::outside(self.data.as_deref()?, sources)
+    }
+
+    #[cfg(target_os = "linux")]
+    fn missed_mounts_warning(&self) -> Option<String> {
+        crate::files::container::missed_mounts_warning()
     }
 
     fn take_snapshots(&self, disk: &dyn Disk, scope: Scope<'_>) -> Snapshots {

@@ -1,4 +1,4 @@
-//! Tests of `hook install`, and of the warnings of hooks. `node/tests/machine` runs the built-in hooks' scripts.
+//! Tests of `hook install`, and of the reports of hooks. `node/tests/machine` runs the built-in hooks' scripts.
 
 use std::{
     fs::{self, Permissions},
@@ -57,4 +57,32 @@ fn a_missing_hook_names_its_installation_and_a_warning_stays_with_the_run() {
     assert!(done.code == 0 && done.stderr.matches(warning).count() == 1, "{done:?}");
     let status = run(&mut fleet.client_command("a", &["schedule", "status"])).stdout;
     assert!(status.contains(warning) && !status.contains("chatter"), "{status}");
+}
+
+#[test]
+fn a_failed_dump_fails_the_run_but_only_an_edited_hook_stops_the_backup() {
+    let fleet = Fleet::ready().with_source(&["schedule=manual", "before=dump-containers", "after_upload=report"]);
+    fleet.install_hook("report", &format!("echo $NUTHATCH_OUTCOME >>{:?}", fleet.path("acted")));
+    install(&fleet.path("actions"), "containers").well();
+    fleet.enroll("a", &fleet.token(&[])).well();
+    // With these stand-ins, the script fails before it touches any directory or engine of this machine.
+    fleet.install_hook("bin/mkdir", "echo 'cannot dump the container db' >&2; echo 'Warning: It is old.' >&2; exit 1");
+    fleet.install_hook("bin/podman", "exit 1");
+    fleet.install_hook("bin/docker", "exit 1");
+    let path = format!("{}:/usr/bin:/bin", fleet.file("actions/bin"));
+    let back_up = || {
+        let mut backup = fleet.client_command("a", &["backup"]);
+        run(backup.env("NUTHATCH_ACTIONS_DIR", fleet.path("actions")).env("PATH", &path))
+    };
+
+    let stored = back_up();
+    assert!(stored.code == 1 && stored.stderr.contains("Warning: It is old."), "{stored:?}");
+    assert!(fleet.hooks_run().ends_with(&["report stored".into(), "failed".into()]), "{stored:?}");
+    let status = run(&mut fleet.client_command("a", &["schedule", "status"])).stdout;
+    assert!(status.contains("hook failed") && status.contains("cannot dump the container db"), "{status}");
+
+    fleet.install_hook("dump-containers", "\"$NUTHATCH_PROGRAM\" hook run dump-containers");
+    let stopped = back_up();
+    assert!(stopped.code == 1 && stopped.stderr.contains("cannot dump the container db"), "{stopped:?}");
+    assert!(fleet.hooks_run().ends_with(&["report failed".into(), "failed".into()]), "{stopped:?}");
 }

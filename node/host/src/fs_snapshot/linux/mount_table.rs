@@ -50,6 +50,8 @@ pub struct Mount {
     /// The block device or dataset.
     pub source: String,
     pub maps_ids: bool,
+    /// Whether it is shared or a slave, and so gets the mounts that are made below it in another namespace.
+    pub receives_mounts: bool,
     /// Whether the whole file system is read-only, and not just this mount.
     pub is_read_only: bool,
     /// The options of the file system, separated by commas.
@@ -74,6 +76,9 @@ impl Mount {
             file_system: text(file_system),
             source: text(source),
             maps_ids: has(options, "idmapped"),
+            receives_mounts: rest[..separator]
+                .iter()
+                .any(|tag| tag.starts_with(b"shared:") || tag.starts_with(b"master:")),
             is_read_only: has(shared_options, "ro"),
             shared_options: text(shared_options),
         })
