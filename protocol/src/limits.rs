@@ -280,6 +280,8 @@ pub const IMPORT_ITEMS_MAX: usize = 256;
 /// Entries of the audit trail that are kept: years of what people do, and at most 10 MiB of
 /// a ledger.
 pub const AUDIT_ENTRIES_MAX: usize = 4096;
+/// Entries about one client's shares and escrow in a day. Malware then needs over a year to flush the audit trail.
+pub const AUDIT_ACCESS_PER_DAY_MAX: usize = 8;
 /// The longest record that the audit trail keeps whole, in bytes; of others, the hash. A
 /// keyset of five orchestrators and ten admins fits.
 pub const AUDIT_RECORD_BYTES_MAX: usize = 2048;

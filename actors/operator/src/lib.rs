@@ -38,11 +38,12 @@ use env::Env;
 pub use fallbacks::UncopiedRewrite;
 pub use policies::{Amended, Revision};
 use protocol::{
-    crypto::sign::Signer,
+    codec,
+    crypto::sign::{self, Signed, Signer},
     failure::Failure,
-    ids::{ClientId, ClusterId, TokenId},
+    ids::{ClientId, ClusterId, PublicKey, TokenId},
     record::{Orchestrator, Payload, Revocation},
-    replicated::{ClientAttest, Enrollment, SnapshotRecord, Tenure, audit::AuditEntry, ledger::TimeCheck},
+    replicated::{ClientAttest, Enrollment, Offer, SnapshotRecord, Tenure, audit::AuditEntry, ledger::TimeCheck},
     time::UnixMillis,
     wire::{self, Call},
 };
@@ -144,7 +145,16 @@ impl Operator {
     /// Revokes a client permanently, and closes its connections.
     #[env::boxed]
     pub async fn revoke_client(&self, id: ClientId, reason: &str) -> Result<(), Failure> {
-        self.submit(vec![Payload::ClientRevocation(Revocation::new(id, reason))]).await
+        let revocation = Revocation::new(id, reason).dated(self.env.clock.now());
+        self.submit(vec![Payload::ClientRevocation(revocation)]).await
+    }
+
+    /// Ends a client's share. Cluster version 11.
+    #[env::boxed]
+    pub async fn end_share(&self, client: ClientId, guest: PublicKey) -> Result<(), Failure> {
+        let offer = Offer { client, number: 0, guest, share: None, more: Default::default() };
+        let offer = Signed::new(&self.signer, sign::OFFER, codec::encode(&offer));
+        self.link.call(wire::PutShare { offer }).await
     }
 
     /// Revokes a client's current keys. Its recovery kit can issue new ones.

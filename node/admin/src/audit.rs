@@ -424,6 +424,7 @@ fn subject_only(subject: &Subject) -> (&'static str, String) {
         Subject::Person(key) => ("role given", key.short()),
         Subject::Order(id) => ("order given", id.short()),
         Subject::Reader(id) => ("snapshots read", id.short()),
+        Subject::Access(id, _) => (control::report::weekly::action(subject), id.short()),
         Subject::Unknown { kind, id } => {
             ("signed", format!("a record that only newer versions understand ({kind}: {id:?})"))
         }

@@ -10,6 +10,7 @@ use super::{
 use crate::{
     codec::{self, DecodeError, blob::Blob, extensions::Extensions},
     ids::{ClientId, TokenId},
+    time::UnixMillis,
 };
 
 /// A record's body, decoded according to its subject.
@@ -80,6 +81,19 @@ impl<Id> Revocation<Id> {
 impl Revocation<ClientId> {
     /// The extension with the number of the last revoked key certificate. A program that skips it revokes all.
     const THROUGH: u32 = 2;
+    /// The extension with the time of the revocation by its author's clock.
+    const AT: u32 = 4;
+
+    /// The same revocation, with its time.
+    pub fn dated(mut self, at: UnixMillis) -> Self {
+        self.more.set(Self::AT, &at);
+        self
+    }
+
+    /// The time of the revocation. Programs before 0.7.0 do not state it.
+    pub fn at(&self) -> Option<UnixMillis> {
+        self.more.read(WHAT, Self::AT).ok().flatten()
+    }
 
     /// Limits the revocation to key certificates up to this number, so that the recovery kit can issue new keys.
     pub fn through(mut self, certificate_number: u64) -> Self {
@@ -185,7 +199,9 @@ impl Payload {
             Subject::Target(_) => Self::Target(read(body)?),
             Subject::Person(_) => Self::Person(read(body)?),
             Subject::Order(_) => Self::Order(read(body)?),
-            Subject::Reader(_) | Subject::Unknown { .. } => Self::Unknown(subject, Blob(body.to_vec())),
+            Subject::Reader(_) | Subject::Access(..) | Subject::Unknown { .. } => {
+                Self::Unknown(subject, Blob(body.to_vec()))
+            }
         };
         if payload.subject() != subject {
             return Err(DecodeError::Forged { what: WHAT, reason: "its body does not match its subject" });

@@ -9,9 +9,10 @@ use serde::{Deserialize, Serialize};
 
 use super::SecretId;
 use crate::{
-    codec::blob::Blob,
+    codec::{self, blob::Blob},
     ids::{ClientId, DomainId, Hash, NodeId, OrderId, PublicKey, RepositoryId, TokenId},
     limits,
+    replicated::audit::AccessChange,
 };
 
 /// The thing that a record describes. Each subject has one winning record.
@@ -60,6 +61,8 @@ pub enum Subject {
     Order(OrderId),
     /// The admission of a reader of this client's snapshots. It occurs only in the audit trail.
     Reader(ClientId),
+    /// A change in who can read this client's snapshots. It occurs only in the audit trail.
+    Access(ClientId, AccessChange),
     /// A record that only newer programs understand.
     Unknown {
         /// Its kind's number: none of those above.
@@ -141,6 +144,7 @@ impl Subject {
             Self::Address(id) => (192, SubjectId::of(&id.0)),
             Self::Order(id) => (240, SubjectId::of(&id.0)),
             Self::Reader(id) => (241, SubjectId::of(&id.0)),
+            Self::Access(id, change) => (242, SubjectId::of(&codec::encode(&(id, change)))),
             Self::Unknown { kind, id } => (*kind, *id),
         }
     }
@@ -197,6 +201,10 @@ impl TryFrom<(u32, Blob)> for Subject {
             192 => Self::Address(NodeId(whole(&id)?)),
             240 => Self::Order(OrderId(whole(&id)?)),
             241 => Self::Reader(ClientId(whole(&id)?)),
+            242 => match codec::decode("subject", &id) {
+                Ok((client, change)) => Self::Access(client, change),
+                Err(_) => Self::Unknown { kind, id: SubjectId::new(&id).ok_or(WRONG)? },
+            },
             _ => Self::Unknown { kind, id: SubjectId::new(&id).ok_or(WRONG)? },
         })
     }

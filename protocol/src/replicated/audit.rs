@@ -22,6 +22,23 @@ pub struct AuditEntry {
     pub act: Act,
 }
 
+/// A change in who can read one client's backups, for which no admin signs a record. Cluster version 11.
+///
+/// It is the subject of an [`Act::Signed`], because older programs can list an unknown subject, but not an unknown act.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum AccessChange {
+    /// The share whose guest key starts with these bytes was created or extended, and expires at this time.
+    Shared([u8; 4], UnixMillis),
+    /// That share was ended before its time.
+    ShareEnded([u8; 4]),
+    /// A personal machine that has snapshots has begun to use its domain's escrow key.
+    EnteredEscrow,
+    /// A company's machine that was in escrow has become a personal one.
+    BecamePersonal,
+    /// The client's further changes of this UTC day have no entries.
+    Unlisted,
+}
+
 /// An administrative act. Variants are only ever appended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(clippy::large_enum_variant, reason = "most acts are signed ones, and few thousand are kept")]

@@ -126,6 +126,8 @@ pub struct Enrollment {
 impl Enrollment {
     /// The empty extension by which the answer to `Redeem` says that another client has the same name.
     pub const NAME_IN_USE: u32 = 2;
+    /// The empty extension of a personal machine that was in escrow as the company's. Cluster version 11.
+    pub const WAS_COMPANY: u32 = 4;
 }
 
 /// A client's identity before its separation.

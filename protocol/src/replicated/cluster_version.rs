@@ -21,6 +21,7 @@
 //!   The ledger keeps the history of each client's runs, and the audit trail has the orders to pause and resume.
 //! - Level 11: an admin's statement can link a rewritten snapshot to its original. Holds can be released for one series,
 //!   and a policy can exclude a pattern from the job `main` alone. An order to pause is kept until the pause is over.
+//!   The audit trail has shares and changes of escrow, and an admin can end a share.
 
 use std::fmt;
 
@@ -70,6 +71,8 @@ pub const RUNS: u8 = 10;
 pub const REPLACEMENTS: u8 = 11;
 /// The level from which a release of holds can apply to one series alone.
 pub const SEPARATE_JOBS: u8 = 11;
+/// The level from which shares and changes of escrow are audited, and an admin can end a share.
+pub const ACCESS_AUDIT: u8 = 11;
 
 /// The inclusive range of cluster versions that a program supports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -82,6 +82,8 @@ kinds! {
     UpgradeFailed = "upgrade_failed",
     /// A machine has neither a recovery kit nor an escrow.
     NoKit = "no_kit",
+    /// A company's machine has become a personal one, and escrow does not decrypt its new backups.
+    LeftEscrow = "left_escrow",
     /// Several machines use the keys of one client or orchestrator.
     Cloned = "copied",
     /// Somebody has read a machine's backups with its recovery kit.

@@ -8,7 +8,8 @@ use crate::{
     time::UnixMillis,
 };
 
-/// A client's request to create, renew or end a share, signed by its commit key.
+/// A client's request to create, renew or end a share, signed by its commit key. An admin may sign one that ends a
+/// share, and its number is then ignored.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Offer {
     /// The client.

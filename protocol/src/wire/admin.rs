@@ -185,6 +185,13 @@ impl ClientStatus {
     pub const HEALTH: u32 = 6;
     /// The extension that has its `Activity`.
     pub const ACTIVITY: u32 = 8;
+    /// The extension that has the result of `shares`.
+    pub const SHARES: u32 = 36;
+
+    /// The guest key and the expiry of each of its open shares. An older orchestrator lists none.
+    pub fn shares(&self) -> Vec<(PublicKey, UnixMillis)> {
+        self.more.read("shares", Self::SHARES).ok().flatten().unwrap_or_default()
+    }
 
     /// Its size and recent backups. None if the orchestrator runs an older program.
     pub fn activity(&self) -> Option<super::Activity> {

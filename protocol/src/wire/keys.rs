@@ -108,7 +108,7 @@ pub struct Rotate {
 /// Begins, renews or ends a share.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PutShare {
-    /// A `replicated::Offer`, signed by the caller's commit key.
+    /// A `replicated::Offer`, signed by the caller's commit key or admin key.
     pub offer: Signed,
 }
 

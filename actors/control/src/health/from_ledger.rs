@@ -1,6 +1,6 @@
 //! The health checks of a client's keys and stored data, which the ledger answers without a report from the client.
 
-use protocol::replicated::{HealthIssue, Severity};
+use protocol::replicated::{Enrollment, HealthIssue, Severity};
 
 use super::Case;
 use crate::{Ledger, RecordSet, problem::machines, quota};
@@ -25,6 +25,15 @@ impl Case<'_> {
         }
         let severity = if self.joined.plus_secs(KIT_SECS) < self.now { Severity::Warning } else { Severity::Info };
         Some(machines::no_kit(severity))
+    }
+
+    /// The issue of a former company machine whose new backups the domain's escrow key does not decrypt. A machine that
+    /// was always personal is free to withdraw its consent.
+    pub(super) fn left_escrow(&self, records: &RecordSet, ledger: &Ledger) -> Option<HealthIssue> {
+        self.enrollment.more.get(Enrollment::WAS_COMPANY)?;
+        let current = records.domain(&self.enrollment.domain)?.unverified_escrow()?.key;
+        let custody = ledger.custody(&self.enrollment.client)?;
+        (custody.escrow != Some(current)).then(|| machines::left_escrow(&self.word()))
     }
 
     pub(super) fn cloned(&self, ledger: &Ledger) -> Option<HealthIssue> {

@@ -140,6 +140,7 @@ impl Judge {
         issues.extend(case.reported());
         issues.extend(case.checks(ledger));
         issues.extend(case.without_kit(records, ledger));
+        issues.extend(case.left_escrow(records, ledger));
         issues.extend(case.cloned(ledger));
         issues.extend(case.read_by_kit(ledger));
         issues.extend(case.over_quota(records, ledger));

@@ -88,6 +88,7 @@ pub fn describe(kind: IssueKind) -> IssueDescription {
         IssueKind::UpgradeFailed => row(Warning, "The upgrade of {} has failed"),
         IssueKind::NoKit => row(Warning, "The recovery kit of {} is not saved")
             .for_user("No recovery kit is saved, so the backups may be lost with this computer. Tell your admin."),
+        IssueKind::LeftEscrow => row(Warning, "The company's machine {} has left escrow"),
         IssueKind::Cloned => row(Warning, "Several machines use the keys of {}")
             .never_silenced()
             .for_user("Another computer backs up under the name of this one. Tell your admin."),

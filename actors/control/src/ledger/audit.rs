@@ -2,17 +2,18 @@
 //!
 //! Invariant: entries never change, and the oldest are dropped at the limit. A record is entered once, and only if the
 //! root or a current admin signed it. Orders to restore, pause and resume are entered for every author who may give
-//! them.
+//! them. A client adds a bounded number of entries a day, and the last of them says that others are missing.
 
 use std::collections::VecDeque;
 
 use protocol::{
+    crypto::sign::Signed,
     failure::Failure,
-    ids::{Hash, NodeId},
+    ids::{ClientId, Hash, NodeId},
     limits,
-    record::{Payload, Record, SignedRecord, Subject},
+    record::{Payload, Record, SignedRecord, Subject, Version},
     replicated::{
-        audit::{Act, AuditEntry},
+        audit::{AccessChange, Act, AuditEntry},
         cluster_version,
     },
 };
@@ -73,6 +74,37 @@ impl Ledger {
             hash: *record.hash(),
             record: fits.then(|| signed.clone()),
         });
+    }
+
+    /// Enters a change in who can read a client's backups. The client or an admin has made it with `signed`.
+    pub(super) fn record_access_change(&mut self, client: ClientId, change: AccessChange, signed: &Signed) {
+        if self.cluster_version() < cluster_version::ACCESS_AUDIT {
+            return;
+        }
+        let admin = self.admin_name(&signed.author);
+        let earlier = self.access_changes_today(client);
+        let is_over_limit = admin.is_none() && earlier.len() >= limits::AUDIT_ACCESS_PER_DAY_MAX;
+        if is_over_limit && earlier.contains(&AccessChange::Unlisted) {
+            return;
+        }
+        self.record_act(Act::Signed {
+            author: signed.author,
+            name: admin.unwrap_or_else(|| "a machine".into()),
+            subject: Subject::Access(client, if is_over_limit { AccessChange::Unlisted } else { change }),
+            version: Version::default(),
+            hash: signed.hash(),
+            record: None,
+        });
+    }
+
+    fn access_changes_today(&self, client: ClientId) -> Vec<AccessChange> {
+        let today = self.cluster_time().day();
+        let entries = self.audit.entries.iter().rev().take_while(|entry| entry.at.day() == today);
+        let changes = entries.filter_map(|entry| match entry.act {
+            Act::Signed { subject: Subject::Access(about, change), .. } if about == client => Some(change),
+            _ => None,
+        });
+        changes.collect()
     }
 
     /// Records the set of voters if it has changed. Called by the code that applies the Raft log.

@@ -20,7 +20,11 @@ use protocol::{
     ids::{ClientId, ClusterId, PublicKey},
     limits,
     record::SignedRecord,
-    replicated::{Custody, Deposition, Enrollment, KitProof, Succession, Tenure, audit::Act, cluster_version},
+    replicated::{
+        Custody, Deposition, Enrollment, KitProof, Ownership, Succession, Tenure,
+        audit::{AccessChange, Act},
+        cluster_version,
+    },
 };
 
 use super::{Client, Ledger, refused};
@@ -97,6 +101,9 @@ impl Ledger {
     /// Stores a client's key ring and custody state.
     pub(super) fn deposit(&mut self, signed: &Signed) -> Result<(), Failure> {
         let Some(Deposition { client, ring, custody, .. }) = self.check_deposition(signed)? else { return Ok(()) };
+        if self.cluster_version() >= cluster_version::ACCESS_AUDIT {
+            self.note_escrow_change(client, custody, signed)?;
+        }
         let holder = self.enrolled_mut(&client)?;
         let kit_kept = custody.kit_kept || holder.custody.is_some_and(|known| known.kit_kept);
         holder.custody = Some(Custody { kit_kept, ..custody });
@@ -113,6 +120,29 @@ impl Ledger {
             boxes.remove(1);
         }
         self.key_changes += 1;
+        Ok(())
+    }
+
+    /// Compares a client's new custody with the known one, and records that it enters escrow or leaves the company.
+    ///
+    /// Enrollments, and company machines that follow a new escrow key, get no audit entry. The domain's entry covers
+    /// them, and a large fleet would flush the trail.
+    fn note_escrow_change(&mut self, client: ClientId, custody: Custody, signed: &Signed) -> Result<(), Failure> {
+        let Some(known) = self.custody(&client) else { return Ok(()) };
+        let mut rings = self.tenures(&client).iter().filter_map(|tenure| tenure.ring.as_ref());
+        let was_in_escrow = rings.any(|ring| !ring.escrow.is_empty());
+        let was_company = known.ownership == Ownership::Company;
+        let uses_new_key = custody.escrow.is_some() && custody.escrow != known.escrow;
+
+        if custody.ownership == Ownership::Company {
+            self.enrolled_mut(&client)?.enrollment.more.remove(Enrollment::WAS_COMPANY);
+        } else if was_company && was_in_escrow {
+            self.enrolled_mut(&client)?.enrollment.more.set(Enrollment::WAS_COMPANY, &());
+            self.record_access_change(client, AccessChange::BecamePersonal, signed);
+        }
+        if uses_new_key && !was_company && self.last_taken(&client).is_some() {
+            self.record_access_change(client, AccessChange::EnteredEscrow, signed);
+        }
         Ok(())
     }
 

@@ -9,7 +9,7 @@ use protocol::{
     failure::Failure,
     ids::{ClientId, PublicKey},
     limits,
-    replicated::{Offer, Share, cluster_version},
+    replicated::{Offer, Share, audit::AccessChange, cluster_version},
     time::UnixMillis,
     wire,
 };
@@ -32,6 +32,14 @@ impl Shares {
     }
 }
 
+/// What the audit trail says about an offer. A share that only moves on to a later snapshot is no news.
+fn access_change(guest: &PublicKey, before: Option<&Share>, after: Option<&Share>) -> Option<AccessChange> {
+    let id = *guest.0.first_chunk()?;
+    let Some(share) = after else { return Some(AccessChange::ShareEnded(id)) };
+    let is_renewal = before.is_some_and(|before| share.expires <= before.expires);
+    (!is_renewal).then_some(AccessChange::Shared(id, share.expires))
+}
+
 impl Ledger {
     /// Applies a client's signed offer, which begins or renews a guest's share, or ends it if the offer has none. An
     /// offer that would change nothing succeeds whatever its number, so that it can be retried.
@@ -39,7 +47,12 @@ impl Ledger {
         const WHAT: &str = "offer";
         let Offer { client, number, guest, share, more } = signed.open(WHAT, sign::OFFER).map_err(refused)?;
         more.understood(WHAT, &[]).map_err(refused)?;
-        self.signer(&client, signed)?;
+        let is_ended_by_admin = share.is_none()
+            && self.cluster_version() >= cluster_version::ACCESS_AUDIT
+            && self.admin_name(&signed.author).is_some();
+        if !is_ended_by_admin {
+            self.signer(&client, signed)?;
+        }
 
         if share.as_ref().is_some_and(|share| share.sealed.0.len() > limits::SHARE_BYTES_MAX) {
             return Err(Failure::invalid(
@@ -55,12 +68,15 @@ impl Ledger {
         if shares.by_guest.get(&guest) == share.as_ref() {
             return Ok(());
         }
-        if number != shares.offers + 1 {
+        // An admin's offer takes the next number too, so that a renewal that is under way cannot revive the share.
+        let offers = shares.offers + 1;
+        if number != offers && !is_ended_by_admin {
             return Err(Failure::superseded(
                 "this client's shares were changed in the meantime: run the command again",
             ));
         }
 
+        let change = access_change(&guest, shares.by_guest.get(&guest), share.as_ref());
         shares.by_guest.retain(|other, share| *other != guest && share.expires > now);
         if let Some(share) = share {
             shares.by_guest.insert(guest, share);
@@ -80,7 +96,10 @@ impl Ledger {
             }
             shared.retain(|guest, _| shares.by_guest.contains_key(guest));
         }
-        self.put_shares(&client, Shares { offers: number, ..shares });
+        self.put_shares(&client, Shares { offers, ..shares });
+        if let Some(change) = change {
+            self.record_access_change(client, change, signed);
+        }
         Ok(())
     }
 
@@ -105,6 +124,12 @@ impl Ledger {
     pub fn share(&self, guest: &PublicKey) -> Option<(ClientId, &Share)> {
         let owner = self.guests.get(guest)?;
         Some((*owner, self.clients.get(owner)?.shares.by_guest.get(guest)?))
+    }
+
+    /// The guest key and the expiry of each share of a client that is open at `now`.
+    pub fn open_shares(&self, owner: &ClientId, now: UnixMillis) -> Vec<(PublicKey, UnixMillis)> {
+        let shares = self.clients.get(owner).into_iter().flat_map(|holder| &holder.shares.by_guest);
+        shares.filter(|(_, share)| share.expires > now).map(|(guest, share)| (*guest, share.expires)).collect()
     }
 
     /// The shares of a client.

@@ -138,6 +138,14 @@ pub fn earlier_escrow_key(ownership: Ownership) -> HealthIssue {
         .issue_as(IssueKind::NoKit, severity)
 }
 
+pub fn left_escrow(client: &str) -> HealthIssue {
+    Problem::new("The machine has left escrow, so only its own recovery kit decrypts its new backups.")
+        .cause("It was the company's, and was recovered as a personal machine.")
+        .step(format!("On the machine, run {}.", Cure::Consent))
+        .otherwise(format!("If it no longer belongs to the company, run {}.", Cure::RevokeClient(client)))
+        .issue(IssueKind::LeftEscrow)
+}
+
 pub fn cloned() -> HealthIssue {
     Problem::new("Several machines are using this client's keys, so their snapshots are mixed.")
         .step(format!("Run {} on one of them.", Cure::Separate))

@@ -115,6 +115,7 @@ fn of_machines() -> Vec<HealthIssue> {
         machines::no_kit(Warning),
         machines::earlier_escrow_key(Ownership::Company),
         machines::earlier_escrow_key(Ownership::Personal),
+        machines::left_escrow(PC),
         machines::cloned(),
         machines::read_by_kit(AT),
         machines::unfinished_recovery(),

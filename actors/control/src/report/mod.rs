@@ -70,8 +70,8 @@ impl<'a> Reporter<'a> {
         Page { more: page.more || enrollments.peek().is_some(), ..page }
     }
 
-    /// Gathers one machine's figures. Returns `None` for a permanently revoked client that has made no backup in the
-    /// period.
+    /// Gathers one machine's figures. Returns `None` for a permanently revoked client that has no snapshots left, and
+    /// has made no backup in the period.
     fn machine(&mut self, enrollment: &Enrollment) -> Option<MachineReport> {
         let ledger = self.ledger;
         let client = &enrollment.client;
@@ -91,11 +91,12 @@ impl<'a> Reporter<'a> {
         let complete_from = ledger.complete_from(client);
 
         let mut health = self.judge.health(self.records, ledger, enrollment, self.now).map(|(health, _)| health);
+        let totals = self.judge.summaries().totals(ledger, client);
         let mut jobs = Vec::new();
         if let Some(health) = &mut health {
             health.report = None;
             jobs = self.jobs(enrollment, &backups);
-        } else if count == 0 {
+        } else if count == 0 && totals.snapshots == 0 {
             return None;
         }
 
@@ -104,7 +105,7 @@ impl<'a> Reporter<'a> {
             name: self.records.client_name(enrollment).to_owned(),
             backups: count,
             missed: jobs.iter().filter_map(|job| job.missed).reduce(u64::saturating_add),
-            bytes: self.judge.summaries().totals(ledger, client).bytes,
+            bytes: totals.bytes,
             bytes_added,
             custody: ledger.custody(client),
             check: ledger.last_passed_check(client),

@@ -180,11 +180,12 @@ fn manual_and_uncountable_schedules_have_no_count() {
 }
 
 #[test]
-fn revoked_machine_is_listed_only_for_periods_with_a_backup() {
+fn revoked_machine_is_listed_while_it_has_snapshots() {
     let mut world = World::new(1);
-    world.back_up(1, &[-1]);
     world.records.insert_all([testing::revocation(ADMINS[0], 0)]);
     assert_eq!(world.machines(WEEK), []);
+    world.back_up(1, &[-1]);
+    assert_eq!(world.made_and_missed(), (0, None));
     let machine = world.machines(ReportPeriod { from: UnixMillis(0), ..WEEK }).remove(0);
     assert_eq!((MachineVerdict::of_report(&machine).word(), machine.backups, machine.missed), ("revoked", 1, None));
 }

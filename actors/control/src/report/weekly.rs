@@ -11,7 +11,11 @@ use protocol::{
     ids::{ClusterId, Hash},
     limits,
     record::{Channel, Subject, Target},
-    replicated::{AlertChange, audit::Act, cluster_version},
+    replicated::{
+        AlertChange,
+        audit::{AccessChange, Act},
+        cluster_version,
+    },
     time::UnixMillis,
     wire::{FleetReport, ReportPeriod},
 };
@@ -95,7 +99,8 @@ pub fn author_and_action<'a>(cluster: &ClusterId, act: &'a Act) -> (&'a str, &'s
     }
 }
 
-fn action(subject: &Subject) -> &'static str {
+/// The kind of change that an entry about this subject stands for.
+pub fn action(subject: &Subject) -> &'static str {
     match subject {
         Subject::Keyset => "admins and orchestrators set",
         Subject::Domain(_) => "domain saved",
@@ -114,6 +119,11 @@ fn action(subject: &Subject) -> &'static str {
         Subject::Person(_) => "role set",
         Subject::Order(_) => "order given",
         Subject::Reader(_) => "snapshots read",
+        Subject::Access(_, AccessChange::Shared(..)) => "backups shared",
+        Subject::Access(_, AccessChange::ShareEnded(_)) => "share ended",
+        Subject::Access(_, AccessChange::EnteredEscrow) => "escrow accepted",
+        Subject::Access(_, AccessChange::BecamePersonal) => "machine made personal",
+        Subject::Access(_, AccessChange::Unlisted) => "more changes of access",
         Subject::Address(_) | Subject::Unknown { .. } => "other change",
     }
 }

@@ -200,6 +200,7 @@ fn subject_name<'a>(records: &'a RecordSet, ledger: &'a Ledger, subject: &Subjec
         | Subject::Silence(client)
         | Subject::AcceptedImports(client)
         | Subject::ReleasedHolds(client)
+        | Subject::Access(client, _)
         | Subject::Reader(client) => Some(records.client_name(ledger.enrollment(client)?)),
         Subject::Token(token) | Subject::TokenRevocation(token) => Some(&records.token(token)?.name),
         _ => match records.winner(subject)?.payload() {

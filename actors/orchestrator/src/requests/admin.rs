@@ -110,6 +110,10 @@ pub async fn list_clients(
             status.more.set(wire::ClientStatus::HEALTH, &health);
         }
         status.more.set(wire::ClientStatus::ACTIVITY, &activity);
+        let shares = ledger.open_shares(&enrollment.client, now);
+        if !shares.is_empty() && !status.revoked {
+            status.more.set(wire::ClientStatus::SHARES, &shares);
+        }
         status.set_passed_checks(&ledger.passed_checks(&enrollment.client));
         status
     };

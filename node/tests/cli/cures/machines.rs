@@ -114,6 +114,25 @@ pub fn advice_cures_a_kit_that_somebody_else_has_used() {
     );
 }
 
+#[test]
+#[ignore = "variation"]
+pub fn advice_brings_a_machine_back_into_escrow() {
+    let fleet = cluster();
+    let created = fleet.operator(&["escrow", "create", "--output", &fleet.file("parts")]).well();
+    fleet.rooted(&["escrow", "set", "laptops", created["key"].as_str().unwrap(), "--yes"]).well();
+    fleet.typing("shop", &["enroll", "--name", "shop", "--owner", "company"], &fleet.token(&[])).well();
+    put(&fleet.path("source/note"), "sales");
+    fleet.back_up("shop").well();
+    let kit = crate::emergencies::recovery_kits::words(&fleet, "shop");
+    recover(&fleet, "reinstalled", &kit, &["--owner", "personal", "--yes"]).well();
+    let left = Issue::of_machine(&fleet, "shop", "left_escrow");
+
+    left.advice("has left escrow").command("escrow consent").on("reinstalled").run();
+    left.assert_clears();
+    let audit = fleet.operator(&["audit"]).well().to_string();
+    assert!(audit.contains("machine made personal") && audit.contains("escrow accepted"), "{audit}");
+}
+
 fn no_kit(fleet: &Fleet) {
     enroll(fleet, "new", &[]);
     let no_kit = Issue::of_machine(fleet, "new", "no_kit");

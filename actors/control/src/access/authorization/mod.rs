@@ -165,6 +165,7 @@ pub fn may(standing: &Standing, request: &Request) -> Result<(), Failure> {
         | Request::GetView(_)
         | Request::GetSecrets(_) => (matches!(standing, Client(_) | Guest(_) | Reader(_)), "enrolled clients"),
         Request::ListShares(_) => (matches!(standing, Client(_) | Guest(_)), "enrolled clients"),
+        Request::PutShare(_) => (matches!(standing, Client(_) | Admin(_)), "enrolled clients and admins"),
         Request::ReadReplica(read) if matches!(standing, Client(_)) => return may(standing, &read.query.request()),
         // The access of a guest or a reader may have ended in a log entry that the replica lacks.
         Request::ReadReplica(_) => (false, "enrolled clients"),
@@ -181,7 +182,6 @@ pub fn may(standing: &Standing, request: &Request) -> Result<(), Failure> {
         | Request::Separate(_)
         | Request::StoreKeeperKey(_)
         | Request::DepositKeyRing(_)
-        | Request::PutShare(_)
         | Request::RecordRuns(_) => (matches!(standing, Client(_)), "enrolled clients"),
         Request::ListAttests(_) => {
             (may_view || matches!(standing, Client(_) | Reader(_)), "clients, admins, operators and viewers")
@@ -266,6 +266,7 @@ fn purpose(request: &Request) -> &'static str {
         Request::ListClients(_) => "list machines",
         Request::ListSnapshots(_) | Request::ReviewSnapshots(_) | Request::ListAttests(_) => "see these snapshots",
         Request::MarkSnapshots(_) => "forget, undelete or pin snapshots",
+        Request::PutShare(_) => "end a share",
         Request::ListOrders(_) => "list orders",
         Request::ListRuns(_) => "see a machine's runs",
         Request::PutOrder(_) => "give orders to machines",

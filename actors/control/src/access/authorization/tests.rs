@@ -142,7 +142,7 @@ fn table() -> Vec<(Request, &'static str)> {
         (ListTenures { client: client(0), after: 0 }.into(), "A"),
         (GetSecrets {}.into(), "CGK"),
         (Rotate { secrets: signed.clone() }.into(), "A"),
-        (PutShare { offer: signed.head.clone() }.into(), "C"),
+        (PutShare { offer: signed.head.clone() }.into(), "CA"),
         (ListShares {}.into(), "CG"),
         (GetPolicies {}.into(), "A"),
         (AmendPolicies { after: None, index: signed.clone() }.into(), "A"),

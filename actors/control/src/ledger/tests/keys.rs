@@ -7,7 +7,7 @@ use protocol::{
     ids::EncryptionKey,
     limits,
     record::{AdminSecrets, Record, Revocation},
-    replicated::{ClientKeys, Custody, Deposition, KitProof, Offer, Share, Succession},
+    replicated::{ClientKeys, Custody, Deposition, KitProof, Offer, Ownership, Share, Succession},
 };
 
 use super::*;
@@ -53,17 +53,18 @@ pub(super) struct Deposit {
     content: u8,
     /// The escrow key for which it has a box.
     escrow: Option<u8>,
+    ownership: Ownership,
 }
 
-pub(super) const FIRST_DEPOSIT: Deposit = Deposit { by: 0, content: 1, escrow: None };
+pub(super) const FIRST_DEPOSIT: Deposit = Deposit { by: 0, content: 1, escrow: None, ownership: Ownership::Personal };
 
-pub(super) fn deposit(Deposit { by, content, escrow }: Deposit) -> Command {
+pub(super) fn deposit(Deposit { by, content, escrow, ownership }: Deposit) -> Command {
     let escrow = escrow.map(|key| EscrowKey(EncryptionKey([key; 32])));
     let sealed =
         |key: EscrowKey| EncryptedBox { algorithm: 1, to: key.0, encapsulated: Vec::new(), ciphertext: vec![content] };
     let ring =
         WrappedRing { escrow: escrow.map(sealed).into_iter().collect(), ..ring(key_certificate(&keys(0)), content) };
-    let custody = Custody { escrow, kit_kept: content == 1, ..Custody::default() };
+    let custody = Custody { escrow, ownership, kit_kept: content == 1, ..Custody::default() };
     let deposition = Deposition { client: client(0), ring, custody, more: Default::default() };
     Command::DepositKeyRing { deposition: Signed::new(&signer(150 + by), sign::DEPOSITION, codec::encode(&deposition)) }
 }
@@ -88,6 +89,77 @@ fn offer(by: u8, number: u64, guest: PublicKey, expires: Option<u64>) -> Command
     let share = expires.map(|at| Share { salt: [1; 16], expires: UnixMillis(at), sealed: Blob(vec![1]) });
     let offer = Offer { client: client(0), number, guest, share, more: Default::default() };
     Command::UpdateShare { offer: Signed::new(&signer(150 + by), sign::OFFER, codec::encode(&offer)) }
+}
+
+/// The changes of access in the audit trail, each with its author.
+fn access_changes(ledger: &Ledger) -> Vec<(&str, protocol::replicated::audit::AccessChange)> {
+    use protocol::{record::Subject, replicated::audit::Act};
+    let changes = ledger.audit(0).filter_map(|entry| match &entry.act {
+        Act::Signed { name, subject: Subject::Access(_, change), .. } => Some((name.as_str(), *change)),
+        _ => None,
+    });
+    changes.collect()
+}
+
+#[test]
+fn shares_are_audited_up_to_a_daily_limit() {
+    use protocol::replicated::audit::AccessChange::{Shared, Unlisted};
+    let mut ledger = ledger();
+    for number in 1..20 {
+        decide(&mut ledger, offer(0, number.into(), key(70 + number), Some(u64::MAX))).unwrap();
+    }
+    let changes = access_changes(&ledger);
+    let first = Shared(*key(71).0.first_chunk().unwrap(), UnixMillis(u64::MAX));
+    assert_eq!(changes[0], ("a machine", first));
+    assert_eq!(changes[limits::AUDIT_ACCESS_PER_DAY_MAX..], [("a machine", Unlisted)]);
+
+    let next_day = 86_400_000;
+    apply(&mut ledger, next_day, offer(0, 20, key(71), Some(u64::MAX - 1))).unwrap();
+    assert_eq!(access_changes(&ledger).len(), limits::AUDIT_ACCESS_PER_DAY_MAX + 1, "a renewal gives no more access");
+    apply(&mut ledger, next_day, offer(0, 21, key(71), Some(u64::MAX))).unwrap();
+    assert_eq!(access_changes(&ledger).last(), Some(&("a machine", first)));
+}
+
+#[test]
+fn admin_can_end_a_share_but_not_create_one() {
+    let by_admin = |expires| {
+        let Command::UpdateShare { offer } = offer(0, 0, key(90), expires) else { unreachable!() };
+        let body: Offer = codec::decode("offer", &offer.body).unwrap();
+        Command::UpdateShare { offer: Signed::new(&signer(ADMINS[0]), sign::OFFER, codec::encode(&body)) }
+    };
+    let mut ledger = ledger();
+    assert_eq!(code(decide(&mut ledger, by_admin(Some(9)))), Code::Denied);
+    decide(&mut ledger, offer(0, 1, key(90), Some(9))).unwrap();
+    assert_eq!(code(decide(&mut ledger, offer(1, 2, key(90), None))), Code::Denied, "another client");
+    decide(&mut ledger, by_admin(None)).unwrap();
+    assert_eq!(standing(&ledger, &[], &key(90)), Standing::Unauthenticated);
+    assert_eq!(code(decide(&mut ledger, offer(0, 2, key(90), Some(9)))), Code::Superseded, "a renewal under way");
+    assert_ne!(access_changes(&ledger)[1].0, "a machine");
+
+    let mut older = enrolled(2);
+    crate::testing::raise_to(&mut older, 10);
+    decide(&mut older, offer(0, 1, key(90), Some(9))).unwrap();
+    assert_eq!(code(decide(&mut older, by_admin(None))), Code::Denied);
+    assert_eq!(access_changes(&older), []);
+}
+
+#[test]
+fn only_a_company_machine_that_was_in_escrow_is_marked_when_it_becomes_personal() {
+    use Ownership::{Company, Personal};
+    for (history, is_marked) in [
+        (&[(Company, Some(1)), (Personal, None)][..], true),
+        (&[(Company, Some(1)), (Personal, None), (Company, Some(1))][..], false),
+        (&[(Company, Some(1)), (Company, None)][..], false),
+        (&[(Company, None), (Personal, None)][..], false),
+        (&[(Personal, Some(1)), (Personal, None)][..], false),
+    ] {
+        let mut ledger = ledger();
+        for &(ownership, escrow) in history {
+            decide(&mut ledger, deposit(Deposit { ownership, escrow, ..FIRST_DEPOSIT })).unwrap();
+        }
+        let mark = ledger.enrollment(&client(0)).unwrap().more.get(protocol::replicated::Enrollment::WAS_COMPANY);
+        assert_eq!(mark.is_some(), is_marked, "{history:?}");
+    }
 }
 
 #[test]
