@@ -9,6 +9,7 @@ pub mod agent;
 mod backup;
 mod configuration;
 mod damage;
+pub mod folder_grant;
 pub mod identity;
 mod local_link;
 mod metered_upload;

@@ -60,7 +60,7 @@ pub use keys::{Author, Keys};
 pub use last_state::{LastState, Layer, is_stream, journals, sources};
 pub use ls::{ListJob, MeasuredVisitor, ls, ls_measured};
 pub use objects::{ExpectedObject, Objects, not_found};
-pub use own_files::{LocalUser, Relay, encrypted_chunks};
+pub use own_files::{GRANTED_EXCERPT_PATH, LocalUser, Relay, encrypted_chunks};
 pub use paths::{drive_directory, resolve_parents, with_drive_directory};
 pub use patterns::{Misspelling, escape_pattern};
 pub use problems::{Problem, Problems};

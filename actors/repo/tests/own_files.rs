@@ -56,7 +56,7 @@ impl Relay for Agent {
 pub async fn agent(world: &World, name: &str, home: &str) -> Option<Arc<Agent>> {
     let view = View::new(world.context.clone(), world.segments());
     let snapshot = view.snapshot(world.history.last().unwrap().facts.object).await.unwrap();
-    let user = LocalUser { name: name.into(), home: home.into() };
+    let user = LocalUser { name: name.into(), home: home.into(), granted: Vec::new() };
     let own = user.excerpt(&view, &snapshot).await.unwrap()?;
     Some(Arc::new(Agent { view, user, own }))
 }
@@ -187,7 +187,7 @@ async fn namesake_on_an_imported_host_is_somebody_else() {
     let view = View::new(world.context.clone(), world.segments());
     let mut snapshot = view.snapshot(world.history.last().unwrap().facts.object).await.unwrap();
     snapshot.commit = snapshot.commit.with_imported(Some(UnixMillis(1)));
-    let ann = LocalUser { name: "user-1000".into(), home: "/home/ann".into() };
+    let ann = LocalUser { name: "user-1000".into(), home: "/home/ann".into(), granted: Vec::new() };
 
     snapshot.manifest.host = "another-host".into();
     assert!(ann.excerpt(&view, &snapshot).await.unwrap().is_none());

@@ -51,7 +51,7 @@ pub struct AgentSettings {
     pub refresh: Duration,
     /// The work that the agent does.
     pub duties: AgentDuties,
-    /// The directory below which orders may restore files. Without one, such orders are refused.
+    /// The directory below which orders may restore files. Without one, only granted folders can be ordered.
     pub restore_dir: Option<PathBuf>,
     /// The registry for metrics about its runs.
     pub metrics: Metrics,
@@ -131,7 +131,8 @@ impl Actor for Agent {
         let is_scheduled = matches!(settings.duties, AgentDuties::Schedule(_));
         if let Some(listener) = settings.local {
             let user_backup = is_scheduled.then(|| scheduler.user_backup.clone());
-            tasks.spawn(local::Server::new(env.clone(), link.clone(), news, listener, user_backup).run());
+            let restore_dir = settings.restore_dir.clone();
+            tasks.spawn(local::Server::new(env.clone(), link.clone(), news, listener, user_backup, restore_dir).run());
         }
         let end = stop.clone();
         let has_ended = stopped.clone();

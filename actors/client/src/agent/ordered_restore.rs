@@ -29,6 +29,7 @@ use repo::{CancellationToken, RepoError};
 use crate::{
     Client, JobLimits, Reader, RestoreRequest,
     backup::by_policy::cause,
+    folder_grant::{DEFAULT_RESTORE_DIR, FolderGrant},
     runs::Finished,
     self_test,
     snapshots::{PartSearch, Scope, SelectError, Selection, select},
@@ -70,7 +71,7 @@ impl From<SelectError> for Refusal {
 }
 
 impl Client {
-    /// Executes an order to restore below `base`. Without that directory, the order is refused.
+    /// Executes an order to restore below `base`. Without that directory, only a granted path is restored.
     pub(super) async fn restore_ordered(
         &mut self,
         order: &Order,
@@ -91,12 +92,14 @@ impl Client {
         finished: &mut Finished,
         cancel: &CancellationToken,
     ) -> Result<(), Refusal> {
+        let source = order.restore_source().ok_or_else(|| Refusal(Cause::OTHER, "the order names no path".into()))?;
+        let path: PathBuf = Path::new(OsStr::from_bytes(&source.path.0)).components().collect();
+        let is_granted = FolderGrant::load(&*self.env.disk).paths().iter().any(|folder| path.starts_with(folder));
+        let base = base.or(is_granted.then_some(Path::new(DEFAULT_RESTORE_DIR)));
         let base = base.ok_or_else(|| Refusal(Cause::NO_RESTORE_DIRECTORY, "client.restore_dir is not set".into()))?;
         if self_test::is_required(&*self.env.disk, &self.env.host.name(), self.env.files.system()) {
             return Err(Refusal(Cause::NOT_SELF_TESTED, "`nuthatch self-test` has not passed on this machine".into()));
         }
-        let source = order.restore_source().ok_or_else(|| Refusal(Cause::OTHER, "the order names no path".into()))?;
-        let path: PathBuf = Path::new(OsStr::from_bytes(&source.path.0)).components().collect();
         check_restore_path(&path).map_err(|why| Refusal(Cause::PATH_NOT_FOUND, why))?;
         let reference: SnapshotRef = source.snapshot.as_str().into();
         let is_within_sources = matches!(reference, SnapshotRef::IdPrefix(_));

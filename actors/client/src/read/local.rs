@@ -41,6 +41,8 @@ struct Agent {
     trees: LocalLink,
     /// A connection of its own, so that a download does not delay a listing.
     contents: LocalLink,
+    /// Whether the account's home directory is ignored.
+    is_granted_only: bool,
     known: Mutex<Known>,
 }
 
@@ -62,7 +64,16 @@ struct Known {
 impl LocalReader {
     /// Makes a reader. It connects when it is first used.
     pub fn new(env: &Env, link: &LocalLink) -> Self {
-        let agent = Agent { trees: link.clone(), contents: link.another(), known: Mutex::default() };
+        Self::open(env, link, false)
+    }
+
+    /// Makes a reader of the folders that were granted to this account. Without a grant, it lists no snapshots.
+    pub fn of_grant(env: &Env, link: &LocalLink) -> Self {
+        Self::open(env, link, true)
+    }
+
+    fn open(env: &Env, link: &LocalLink, is_granted_only: bool) -> Self {
+        let agent = Agent { trees: link.clone(), contents: link.another(), is_granted_only, known: Mutex::default() };
         Self { env: env.clone(), agent: Arc::new(agent) }
     }
 }
@@ -90,6 +101,8 @@ impl Agent {
             return Ok(excerpt);
         }
         let answer: Option<OwnExcerpt> = self.trees.call(&Request::Files(FileRequest::Excerpt(id))).await?;
+        let is_granted = |own: &OwnExcerpt| own.excerpt.path.0 == repo::GRANTED_EXCERPT_PATH.as_bytes();
+        let answer = answer.filter(|own| is_granted(own) || !self.is_granted_only);
 
         let mut known = self.known();
         let excerpt = answer.as_ref().map(|own| own.excerpt.clone());

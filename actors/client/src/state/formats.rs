@@ -223,3 +223,12 @@ pub(crate) struct ChosenSeries {
     pub(crate) series: SeriesId,
     pub(crate) note: SeriesNote,
 }
+
+/// An account, and the folders that it may read.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FolderGrant {
+    /// The account's name or number.
+    pub account: String,
+    /// Absolute paths without symbolic links. An empty list grants nothing.
+    pub folders: Vec<String>,
+}

@@ -27,8 +27,8 @@ use serde::{Serialize, de::DeserializeOwned};
 use self::{
     Response::{Directory, Harmless, Refuse, Warn, WarnAndKeep, WarnOnUse},
     formats::{
-        BackupPolicy, Counts, Failures, Following, JobLog, LocalBackup, Memory, PastRun, RecoveryJob, RunLog,
-        SeriesChoices, Unconfirmed,
+        BackupPolicy, Counts, Failures, FolderGrant, Following, JobLog, LocalBackup, Memory, PastRun, RecoveryJob,
+        RunLog, SeriesChoices, Unconfirmed,
     },
 };
 
@@ -207,6 +207,14 @@ declare! {
         HeldByWriter(NODE_LOCK),
         Discard,
         "users can only see the status until the agent has fetched the policy",
+    );
+
+    /// The folders that a household's page may read.
+    pub(crate) static GRANTED_FOLDERS: StateFile<FolderGrant> = StateFile::new(
+        "granted-folders",
+        Unlocked,
+        Discard,
+        "the page shows none of this machine's files until they are granted again",
     );
 
     /// The end of a user's pause.

@@ -4,6 +4,8 @@
 
 mod data_dirs;
 
+use std::collections::BTreeMap;
+
 use protocol::{
     codec::blob::Blob,
     format::{
@@ -49,7 +51,7 @@ pub async fn excerpt(context: &Context, mut job: ExcerptJob) -> Result<Excerpt, 
     job.path = Box::pin(crate::spelling::stored_spelling(&view, &snapshot, &job.path)).await?;
     let way = way(&view, &snapshot, &job.path).await?;
     data_dirs::check(&view, &snapshot, &job.path, &job.data_dir).await?;
-    let (root, nodes) = nest(keys, way)?;
+    let (root, nodes) = nest(keys, &[way])?;
     let manifest = manifest(&snapshot, &job.path, root);
     Ok(Excerpt { follows: job.follows, ..assemble(keys, &snapshot, &job.path, &manifest, nodes) })
 }
@@ -66,23 +68,43 @@ pub(crate) async fn way(view: &View, snapshot: &Snapshot, path: &Path) -> Result
     Ok(way)
 }
 
-/// Makes each entry the only one in the directory before it. Returns the root and the new, encrypted nodes.
-pub(crate) fn nest(keys: &Keys, mut way: Vec<Entry>) -> Result<(Entry, Vec<Blob>), RepoError> {
-    let mut sealer = ChunkEncryptor::new(keys.domain.codec)?;
+/// Builds a tree that has only the entries on these ways. Returns the root and the new, encrypted nodes.
+pub(crate) fn nest(keys: &Keys, ways: &[Vec<Entry>]) -> Result<(Entry, Vec<Blob>), RepoError> {
+    let ways: Vec<&[Entry]> = ways.iter().map(Vec::as_slice).collect();
     let mut nodes = Vec::new();
-    let mut root = way.pop().ok_or_else(|| RepoError::internal("the shared path has no root"))?;
-    for directory in way.into_iter().rev() {
-        let mut builder = NodeBuilder::default();
-        let (first, node) = builder
-            .push(root)
-            .or_else(|| builder.finish())
-            .ok_or_else(|| RepoError::internal("the shared tree has no node"))?;
-        let (node, sealed) = sealer.encrypt_node(keys, keys.secrets.own.nodes.key(&node), &node);
-        nodes.push(Blob(sealed));
-        root =
-            Entry::new(directory.name, directory.attributes, What::Directory { content: vec![Branch { first, node }] });
-    }
+    let root = merge_ways(keys, &mut ChunkEncryptor::new(keys.domain.codec)?, &ways, &mut nodes)?;
     Ok((root, nodes))
+}
+
+/// Rebuilds the entry with which all `ways` begin. A way that ends there keeps its whole content.
+fn merge_ways(
+    keys: &Keys,
+    encryptor: &mut ChunkEncryptor,
+    ways: &[&[Entry]],
+    nodes: &mut Vec<Blob>,
+) -> Result<Entry, RepoError> {
+    let mut directory = None;
+    let mut ways_by_child: BTreeMap<&[u8], Vec<&[Entry]>> = BTreeMap::new();
+    for (entry, rest) in ways.iter().filter_map(|way| way.split_first()) {
+        let Some(child) = rest.first() else { return Ok(entry.clone()) };
+        ways_by_child.entry(child.name.0.as_slice()).or_default().push(rest);
+        directory = Some(entry);
+    }
+    let directory = directory.cloned().ok_or_else(|| RepoError::internal("the shared path has no root"))?;
+
+    let mut builder = NodeBuilder::default();
+    let mut built = Vec::new();
+    for ways in ways_by_child.values() {
+        built.extend(builder.push(merge_ways(keys, encryptor, ways, nodes)?));
+    }
+    built.extend(builder.finish());
+    let mut content = Vec::new();
+    for (first, node) in built {
+        let (node, encrypted) = encryptor.encrypt_node(keys, keys.secrets.own.nodes.key(&node), &node);
+        nodes.push(Blob(encrypted));
+        content.push(Branch { first, node });
+    }
+    Ok(Entry::new(directory.name, directory.attributes, What::Directory { content }))
 }
 
 /// An excerpt of `path` that does not follow later snapshots.

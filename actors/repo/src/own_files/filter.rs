@@ -17,7 +17,7 @@ use protocol::{
 };
 
 use super::{LocalUser, is_directory};
-use crate::keys::Keys;
+use crate::{keys::Keys, paths};
 
 /// The rule for the entries of one user in one snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,6 +34,8 @@ pub(super) enum Filter {
     },
     /// Everything in a Windows profile, except files with several hard links, which may be somebody else's.
     Profile,
+    /// Everything in a granted folder, except the names that start with a dot, where programs keep their secrets.
+    Granted,
 }
 
 impl Filter {
@@ -71,6 +73,7 @@ impl Filter {
         match reference.under {
             Under::Own(uid) => Self::Owner(uid),
             Under::Generation(0) => Self::Profile,
+            Under::Generation(u32::MAX) => Self::Granted,
             Under::Generation(code) => Self::Mac { uid: (code - 1) / 2, is_home: code.is_multiple_of(2) },
         }
     }
@@ -81,6 +84,7 @@ impl Filter {
             Self::Owner(uid) => Under::Own(uid),
             Self::Mac { uid, is_home } => Under::Generation(2 * uid + 1 + u32::from(is_home)),
             Self::Profile => Under::Generation(0),
+            Self::Granted => Under::Generation(u32::MAX),
         }
     }
 
@@ -89,6 +93,7 @@ impl Filter {
             Self::Owner(uid) => entry.attributes.uid == uid,
             Self::Mac { uid, is_home } => entry.attributes.uid == uid && !is_protected_on_macos(entry, is_home),
             Self::Profile => is_directory(entry) || entry.attributes.links <= 1,
+            Self::Granted => !entry.name.0.starts_with(b"."),
         }
     }
 
@@ -122,7 +127,12 @@ impl Filter {
 
     /// Masks a stored reference, or unmasks a masked one.
     pub fn toggle_mask(self, keys: &Keys, user: &LocalUser, reference: &mut ChunkRef) {
-        let pad = keys.mask(&codec::encode(&(&user.name, self.code(), reference.id)));
+        let mut input = codec::encode(&(&user.name, self.code(), reference.id));
+        // A change of the grant makes all references useless that were handed out under it.
+        for folder in &user.granted {
+            input.extend(codec::encode(&paths::blob(folder.as_os_str())));
+        }
+        let pad = keys.mask(&input);
         for (byte, pad) in reference.key.0.iter_mut().zip(pad) {
             *byte ^= pad;
         }

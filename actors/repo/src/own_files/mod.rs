@@ -7,6 +7,7 @@
 //! of a file's chunks only from an entry that has passed the filter.
 
 mod filter;
+mod granted;
 pub(crate) mod relay;
 
 use env::Files;
@@ -24,7 +25,7 @@ use protocol::{
 };
 
 use self::filter::Filter;
-pub use self::relay::Relay;
+pub use self::{granted::GRANTED_EXCERPT_PATH, relay::Relay};
 use crate::{
     decrypt::ChunkDecryptor,
     error::{Kind, RepoError},
@@ -39,14 +40,19 @@ pub struct LocalUser {
     pub name: String,
     /// The home or profile directory.
     pub home: PathBuf,
+    /// The folders that the account reads instead of its home directory, if it has been granted any.
+    pub granted: Vec<PathBuf>,
 }
 
 impl LocalUser {
-    /// Reduces a snapshot to this user's home directory. Returns `None` if it has none that belongs to them.
+    /// Reduces a snapshot to this user's home directory or granted folders. Returns `None` if it has nothing of theirs.
     #[env::boxed]
     pub async fn excerpt(&self, view: &View, snapshot: &Snapshot) -> Result<Option<OwnExcerpt>, RepoError> {
         if is_foreign_import(snapshot, &view.context.host.name()) {
             return Ok(None);
+        }
+        if !self.granted.is_empty() {
+            return granted::granted_excerpt(self, view, snapshot).await;
         }
         let system = view.context.files.system();
         let Some(filter) = Filter::of(self, &snapshot.manifest, system) else { return Ok(None) };
@@ -58,7 +64,7 @@ impl LocalUser {
         let sources = own_sources(view, &snapshot.manifest, filter, &home, entry).await?;
         filter.mask_entry(keys, self, entry);
 
-        let (root, nodes) = excerpt::nest(keys, way)?;
+        let (root, nodes) = excerpt::nest(keys, &[way])?;
         let mut manifest = excerpt::manifest(snapshot, &home, root);
         manifest.paths = sources;
         // The other tags are the admin's, and may describe other users' files.

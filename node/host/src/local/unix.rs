@@ -94,9 +94,15 @@ impl LocalListener for Listener {
     fn account(&self, user: &UserId) -> io::Result<Account> {
         let uid = user.0.parse().map_err(io::Error::other)?;
         let unknown = || io::Error::new(io::ErrorKind::NotFound, format!("the user {uid} has no account"));
-        let found = User::from_uid(Uid::from_raw(uid))?.ok_or_else(unknown)?;
+        let Some(found) = User::from_uid(Uid::from_raw(uid))? else { return dynamic_account(uid).ok_or_else(unknown) };
         Ok(Account { name: found.name, home: protocol::path::from_host(&found.dir) })
     }
+}
+
+/// The account that systemd has made for a service with `DynamicUser`. A static program has no NSS module to ask.
+fn dynamic_account(uid: u32) -> Option<Account> {
+    let name = fs::read_to_string(format!("/run/systemd/dynamic-uid/{uid}")).ok()?;
+    Some(Account { name: name.trim_end().to_owned(), home: "/".into() })
 }
 
 struct Stream(UnixStream);

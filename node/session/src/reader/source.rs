@@ -90,6 +90,14 @@ impl Source {
         Ok(Self::new(workspace, Box::new(reader)))
     }
 
+    /// The folders that were granted to this account. The agent is not contacted yet.
+    #[env::boxed]
+    pub async fn of_grant(agent: &LocalLink) -> Result<Self, CliError> {
+        let workspace = Workspace::scratch().await?;
+        let reader = LocalReader::of_grant(workspace.env(), agent);
+        Ok(Self::new(workspace, Box::new(reader)))
+    }
+
     /// Returns the source, or closes it if its preparation has failed.
     pub(super) async fn unless_failed<E>(self, prepared: Result<(), E>) -> Result<Self, E> {
         let Err(failure) = prepared else { return Ok(self) };

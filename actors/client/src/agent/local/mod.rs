@@ -1,7 +1,7 @@
 //! The agent's answers to the users of its machine, who have no access to its keys.
 //!
-//! Invariant: the policy's `local_users` is checked for every request, so a withdrawn right also ends on a connection
-//! that is open.
+//! Invariant: the policy's `local_users` is checked for every request, and so is the grant of folders. A withdrawn
+//! right therefore also ends on a connection that is open.
 
 mod connections;
 mod files;
@@ -29,6 +29,7 @@ use env::{
 use protocol::{
     failure::Failure,
     local::{self, Request, Right, Status},
+    path::PathBuf,
     time::UnixMillis,
 };
 use repo::LocalUser;
@@ -39,6 +40,7 @@ use self::{files::OwnFiles, inquiry::Answer};
 use super::scheduler::News;
 use crate::{
     LocalBackup,
+    folder_grant::{self, FolderGrant},
     runs::{self, JobRuns, Outlook, RunLog, end_user_pause, user_pause},
 };
 
@@ -60,6 +62,8 @@ pub(super) struct Server {
     last_user_backup: Mutex<Option<UnixMillis>>,
     pause_turn: tokio::sync::Mutex<()>,
     files: OwnFiles,
+    /// The configured directory for ordered restores.
+    restore_dir: Option<PathBuf>,
     inquiry: inquiry::Inquiry,
     homes: home::Homes,
 }
@@ -89,6 +93,7 @@ impl Server {
         policy: News,
         listener: Arc<dyn LocalListener>,
         user_backup: Option<Arc<UserBackup>>,
+        restore_dir: Option<PathBuf>,
     ) -> Self {
         Self {
             terms: Mutex::new(saved::terms(&env)),
@@ -98,6 +103,7 @@ impl Server {
             policy,
             listener,
             user_backup,
+            restore_dir,
             last_user_backup: Mutex::default(),
             pause_turn: Default::default(),
             inquiry: Default::default(),
@@ -144,6 +150,11 @@ impl Server {
 
     /// Returns the frame that answers a request.
     async fn answer(&self, caller: &mut Caller, request: Request) -> Result<Vec<u8>, Failure> {
+        if let Request::Files(request) = &request
+            && let Some(grantee) = self.grantee(caller).await?
+        {
+            return self.files.answer(&grantee, request.clone()).await;
+        }
         if let Some(right) = request.right() {
             self.terms().check(right)?;
         }
@@ -154,21 +165,46 @@ impl Server {
             Request::Pause { secs } => self.pause(secs).await.map(|until| success(&until)),
             Request::Resume => self.resume().await.map(|remaining| success(&remaining)),
             Request::Files(request) => {
-                let account = match caller.account.clone() {
-                    Some(account) => account,
-                    None => caller.account.insert(self.account(&caller.user).await?).clone(),
-                };
-                self.files.answer(&LocalUser { name: account.name, home: account.home }, request).await
+                let Account { name, home } = self.account(caller).await?;
+                self.files.answer(&LocalUser { name, home, granted: Vec::new() }, request).await
             }
         }
     }
 
-    /// Looks up a caller's name and home directory.
-    async fn account(&self, user: &UserId) -> Result<Account, Failure> {
+    /// Returns the caller with their granted folders, if they have any. The policy has no say in that.
+    async fn grantee(&self, caller: &mut Caller) -> Result<Option<LocalUser>, Failure> {
+        let grant = FolderGrant::load(&*self.env.disk);
+        let granted = grant.paths();
+        if granted.is_empty() {
+            return Ok(None);
+        }
+        // In a container, the page's number has no account.
+        let has_number = caller.user.0 == grant.account;
+        if !has_number && !self.account(caller).await.is_ok_and(|account| account.name == grant.account) {
+            return Ok(None);
+        }
+
+        let files = self.env.files.clone();
+        let configured = self.restore_dir.clone();
+        let resolve = move || configured.map(|directory| repo::resolve_parents(&*files, &directory.join("_")));
+        let inside = run_blocking(&*self.env.blocking, resolve).await;
+        let restore_dir = inside.as_deref().and_then(|path| path.parent());
+        for folder in &granted {
+            folder_grant::check_folder(folder, restore_dir).map_err(Failure::denied)?;
+        }
+        Ok(Some(LocalUser { name: grant.account, home: PathBuf::new(), granted }))
+    }
+
+    /// Looks up a caller's name and home directory, once for each connection.
+    async fn account(&self, caller: &mut Caller) -> Result<Account, Failure> {
+        if let Some(account) = &caller.account {
+            return Ok(account.clone());
+        }
         let listener = self.listener.clone();
-        let user = user.clone();
+        let user = caller.user.clone();
         let found = run_blocking(&*self.env.blocking, move || listener.account(&user)).await;
-        found.map_err(|error| Failure::denied(format!("cannot look up your account: {error}")))
+        let account = found.map_err(|error| Failure::denied(format!("cannot look up your account: {error}")))?;
+        Ok(caller.account.insert(account).clone())
     }
 
     fn last_user_backup(&self) -> MutexGuard<'_, Option<UnixMillis>> {
