@@ -90,8 +90,8 @@ pub(super) enum Plan {
     Without,
     /// It keeps this key. With the root key, an interrupted grant is completed.
     Keep { key: Admin, root: Option<Signer> },
-    /// It gets a new key.
-    Create { unlock: Passphrase, root: Signer },
+    /// It gets a new key, after the one that is `replaced` has been withdrawn.
+    Create { unlock: Passphrase, root: Signer, replaced: Option<Admin> },
 }
 
 impl Plan {
@@ -100,7 +100,16 @@ impl Plan {
         let Some(grant) = grant else { return Ok(Self::Without) };
         let unlock = grant.unlock.clone();
         let unlock = unlock.ok_or_else(|| CliError::usage("the service's admin key needs an unlock passphrase"))?;
-        Ok(Self::Create { unlock, root: admin.open_root_key(&grant.root)? })
+        Ok(Self::Create { unlock, root: admin.open_root_key(&grant.root)?, replaced: None })
+    }
+
+    /// The plan for a service whose key gets a new passphrase. The old one may be forgotten or stolen.
+    pub(super) fn replace(key: Admin, admin: &Home, grant: Option<&AdminGrant>) -> Result<Self, CliError> {
+        let mut plan = Self::first(admin, grant)?;
+        if let Self::Create { replaced, .. } = &mut plan {
+            *replaced = Some(key);
+        }
+        Ok(plan)
     }
 
     /// The plan for a service whose key the cluster lists.
@@ -137,7 +146,12 @@ impl Plan {
             }
             Self::Keep { key, root: None } => return Ok(Some(key.name)),
             Self::Keep { key, root: Some(root) } => (key, root),
-            Self::Create { unlock, root } => {
+            Self::Create { unlock, root, replaced } => {
+                if let Some(replaced) = replaced {
+                    let _guard = admin.home.lock()?;
+                    let leaving = admin.operator.leaving(&replaced).await?;
+                    leaving.remove(&Default::default(), &root).await.map_err(again)?;
+                }
                 let public = service.replace_service_key(&unlock, &*admin.env().rng)?;
                 (Admin::new(name_of(person), public), root)
             }

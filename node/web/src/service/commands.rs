@@ -2,8 +2,9 @@
 
 use std::{path::PathBuf, sync::Arc};
 
+use actors_client::folder_grant::FolderGrant;
 use env::Clock as _;
-use node_host::{SystemClock, human};
+use node_host::{SystemClock, human, text};
 use node_session::{
     command,
     error::CliError,
@@ -20,7 +21,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
-    AdminGrant, NewService, Prepared, Settings, admin_key,
+    AdminGrant, NewService, PAGE_ACCOUNT, Prepared, Settings, admin_key, household,
     login_file::{self, LoginFile, Logins},
     new_password, new_unlock_passphrase, open_directory,
 };
@@ -36,11 +37,15 @@ pub(crate) enum Command {
     /// unlock passphrase. A signed-in browser is an operator, and that passphrase makes it an admin for five minutes.
     /// `nuthatch admin remove web-admin` withdraws the key.
     ///
+    /// With --household, one password does both. Once unlocked, that page can also order restores, replace a lost
+    /// machine, and show the folders that `nuthatch web files` has granted.
+    ///
     /// Run it again to change the address, the role or the certificate. The password and the sessions are kept, unless
     /// you give --password-file.
     #[command(after_long_help = json_help::with_keys::<Prepared>("\
 Examples:
   nuthatch web init https://nas.lan:8600 --role admin
+  nuthatch web init https://nas.lan:8600 --household
   nuthatch web init https://backup.example.org --behind-proxy"))]
     Init(Box<InitArgs>),
     /// Run the service that `web init` has set up.
@@ -51,10 +56,21 @@ Example:
 With --json, it prints one object with url and listen once it is ready.")]
     Serve(DirArgs),
     /// Change the service's password, and sign out all browsers.
+    ///
+    /// A household's page also gets a new admin key, which needs the passphrase of the root key.
     #[command(after_long_help = json_help::with_keys::<Changed>("\
 Example:
   nuthatch web password"))]
-    Password(PasswordArgs),
+    Password(NewPasswordArgs),
+    /// Choose the folders of this machine whose backups a household's page shows.
+    ///
+    /// The list replaces the earlier one. Without folders, the command prints it. Names that start with a dot are never
+    /// shown, and a folder may not overlap /etc, /root or the directory of ordered restores.
+    #[command(after_long_help = json_help::with_keys::<Granted>("\
+Examples:
+  sudo nuthatch web files /srv/photos /srv/documents
+  sudo nuthatch web files --none"))]
+    Files(FilesArgs),
     /// List the browsers that are signed in to the service, or sign them out.
     #[command(after_long_help = json_help::with_keys::<Listing<'_>>("\
 Examples:
@@ -80,6 +96,31 @@ pub(crate) struct PasswordArgs {
 }
 
 #[derive(Debug, clap::Args)]
+pub(crate) struct NewPasswordArgs {
+    #[command(flatten)]
+    root: RootKeyArgs,
+    #[command(flatten)]
+    login: PasswordArgs,
+    #[command(flatten)]
+    home: HomeArgs,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct FilesArgs {
+    /// The folders.
+    #[arg(value_name = "FOLDER")]
+    folders: Vec<PathBuf>,
+    /// Show no folder.
+    #[arg(long, conflicts_with = "folders")]
+    none: bool,
+    /// The name or number of the account that runs the page. Default: the present one, or nuthatch-web.
+    #[arg(long, value_name = "USER", requires = "folders")]
+    account: Option<String>,
+    #[command(flatten)]
+    data: DataArgs,
+}
+
+#[derive(Debug, clap::Args)]
 pub(crate) struct InitArgs {
     #[command(flatten)]
     settings: Settings,
@@ -87,6 +128,9 @@ pub(crate) struct InitArgs {
     /// settings. Default: the present role, or viewer.
     #[arg(long, value_parser = value_parsers::keyword(["viewer", "operator", "admin"]), ignore_case = true)]
     role: Option<String>,
+    /// Set a new password that both signs in and unlocks, and let the unlocked page restore files and replace machines.
+    #[arg(long, conflicts_with_all = ["role", "unlock_passphrase_file"])]
+    household: bool,
     /// Read the new unlock passphrase from the first line of this file, instead of asking for it.
     #[arg(long, value_name = "FILE")]
     unlock_passphrase_file: Option<PathBuf>,
@@ -119,6 +163,13 @@ pub(crate) struct SessionsArgs {
 #[derive(Serialize, JsonSchema)]
 struct Changed {
     acted: bool,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct Granted {
+    acted: bool,
+    account: String,
+    folders: Vec<String>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -157,14 +208,15 @@ pub(crate) async fn run(command: Command, output: Output) -> Result<(), CliError
     match command {
         Command::Init(args) => Box::pin(init(*args, output)).await,
         Command::Serve(dir) => Box::pin(super::serve(&dir.path()?, output)).await,
-        Command::Password(args) => password(args, output).await,
+        Command::Password(args) => Box::pin(password(args, output)).await,
+        Command::Files(args) => files(&args, output),
         Command::Sessions(args) => sessions(args, output).await,
     }
 }
 
 async fn init(args: InitArgs, output: Output) -> Result<(), CliError> {
     let directory = args.login.dir.path()?;
-    let is_admin = args.role.as_deref() == Some("admin");
+    let is_admin = args.household || args.role.as_deref() == Some("admin");
     let unlock_file = args.unlock_passphrase_file.as_deref();
     if unlock_file.is_some() && !is_admin {
         return Err(CliError::usage("--unlock-passphrase-file needs --role admin"));
@@ -172,10 +224,11 @@ async fn init(args: InitArgs, output: Output) -> Result<(), CliError> {
     let mut new = NewService {
         settings: args.settings.or_saved(&directory),
         directory,
-        may_order: args.role.map(|role| role != "viewer"),
+        may_order: args.role.map(|role| role != "viewer").or(args.household.then_some(true)),
         admin: None,
         password: None,
         certificate: args.certificate.zip(args.key),
+        is_household: args.household,
     };
     if is_admin {
         new.check_for_admin()?;
@@ -190,13 +243,18 @@ async fn init(args: InitArgs, output: Output) -> Result<(), CliError> {
             session.home.open_root_key(&passphrase)?;
             root = Some(passphrase);
         }
-        if file.is_some() || !new.directory.join(login_file::FILE).exists() {
+        if args.household || file.is_some() || !new.directory.join(login_file::FILE).exists() {
             new.password = Some(new_password(file)?);
         }
         if let Some(root) = root {
-            let needs_passphrase = unlock_file.is_some() || new.listed_admin_key(session).await?.is_none();
-            let unlock = needs_passphrase.then(|| new_unlock_passphrase(unlock_file, "--unlock-passphrase-file"));
-            new.admin = Some(AdminGrant { root, unlock: unlock.transpose()? });
+            let unlock = if args.household {
+                new.password.clone()
+            } else if unlock_file.is_some() || new.listed_admin_key(session).await?.is_none() {
+                Some(new_unlock_passphrase(unlock_file, "--unlock-passphrase-file")?)
+            } else {
+                None
+            };
+            new.admin = Some(AdminGrant { root, unlock });
         }
         Box::pin(new.prepare(session)).await
     })
@@ -205,12 +263,49 @@ async fn init(args: InitArgs, output: Output) -> Result<(), CliError> {
     Ok(())
 }
 
-async fn password(args: PasswordArgs, output: Output) -> Result<(), CliError> {
-    let file = args.dir.logins()?;
-    let password = new_password(args.password_file.as_deref())?;
-    admin_key::check_password(&Home::on(Arc::new(open_directory(&args.dir.path()?)?)), &password)?;
-    file.set_password(&SystemClock::new(), &password).await?;
+async fn password(args: NewPasswordArgs, output: Output) -> Result<(), CliError> {
+    let directory = args.login.dir.path()?;
+    let file = args.login.dir.logins()?;
+    let password = new_password(args.login.password_file.as_deref())?;
+    if household::is_household(&directory) {
+        let settings = Settings::load(&directory)?;
+        let new = NewService::household(directory, settings, password, args.root.passphrase()?);
+        OperatorSession::with(&args.home, async |session| {
+            // A change of the password must not undo a withdrawal.
+            if new.listed_admin_key(session).await?.is_none() {
+                let init = command!("nuthatch web init {} --household", new.settings.url);
+                return Err(CliError::invalid("the page's admin key was withdrawn")
+                    .hint(format!("To give it a new key and a new password, run {init}.")));
+            }
+            Box::pin(new.prepare(session)).await.map(drop)
+        })
+        .await?;
+    } else {
+        admin_key::check_password(&Home::on(Arc::new(open_directory(&directory)?)), &password)?;
+        file.set_password(&SystemClock::new(), &password).await?;
+    }
     output.result(Changed { acted: true }, || "Changed the password, and signed out all browsers.".into());
+    Ok(())
+}
+
+fn files(args: &FilesArgs, output: Output) -> Result<(), CliError> {
+    let data_dir = args.data.path()?;
+    let disk = household::open_data_dir(&data_dir)?;
+    let acted = args.none || !args.folders.is_empty();
+    if acted {
+        let present = Some(FolderGrant::load(&disk).account).filter(|account| !account.is_empty());
+        let account = args.account.clone().or(present).unwrap_or_else(|| PAGE_ACCOUNT.into());
+        household::grant_folders(&data_dir, &account, &args.folders)?;
+    }
+
+    let FolderGrant { account, folders } = FolderGrant::load(&disk);
+    let lines: String = folders.iter().map(|folder| format!("\n  {}", text::safe(folder))).collect();
+    let text = if folders.is_empty() {
+        "The page shows none of this machine's files.".into()
+    } else {
+        format!("The page, as the account {}, shows the backups of:{lines}", text::safe(&account))
+    };
+    output.result(Granted { acted, account, folders }, || text);
     Ok(())
 }
 

@@ -19,7 +19,7 @@ use serde::Serialize;
 
 use super::{
     admin_key::{self, AdminGrant, Plan},
-    certificate,
+    certificate, household,
     login_file::LoginFile,
     settings::{self, Settings},
 };
@@ -46,6 +46,8 @@ pub struct NewService {
     pub password: Option<Passphrase>,
     /// The files of a certificate and of its key.
     pub certificate: Option<(PathBuf, PathBuf)>,
+    /// Whether the password also unlocks. `false` leaves a household's service one, as long as it keeps its admin key.
+    pub is_household: bool,
 }
 
 /// A service that is ready to run.
@@ -63,12 +65,27 @@ pub struct Prepared {
     fingerprint: Option<String>,
     /// Whether systemd has started it.
     service: bool,
+    /// Whether one password signs in and unlocks.
+    household: bool,
     /// The admin keys of other services.
     #[serde(skip)]
     other_admins: Vec<String>,
 }
 
 impl NewService {
+    /// A household's service. It gets a new admin key under `password`, which replaces any that it has.
+    pub fn household(directory: PathBuf, settings: Settings, password: Passphrase, root: Passphrase) -> Self {
+        Self {
+            directory,
+            settings,
+            may_order: Some(true),
+            admin: Some(AdminGrant { root, unlock: Some(password.clone()) }),
+            password: Some(password),
+            certificate: None,
+            is_household: true,
+        }
+    }
+
     /// Refuses a directory with other files, such as an admin's or a client's keys, and unsafe settings.
     pub fn check(&self) -> Result<(), CliError> {
         let has_files = self.directory.read_dir().is_ok_and(|mut entries| entries.next().is_some());
@@ -109,7 +126,7 @@ impl NewService {
         let grant = self.admin.as_ref();
         let service = self.existing()?;
         if let Some(grant) = grant {
-            grant.check(self.password.as_ref())?;
+            grant.check(self.password.as_ref().filter(|_| !self.is_household))?;
         }
         if let Some(unlock) = grant.and_then(|grant| grant.unlock.as_ref()).filter(|_| self.password.is_none()) {
             let logins = LoginFile::new(super::open_directory(&self.directory)?, &self.directory);
@@ -124,6 +141,13 @@ impl NewService {
                 .hint(format!("First withdraw that key with {}.", admin_key::removal(&key.name))));
         }
         self.check_for_admin()?;
+        if self.is_household {
+            return Plan::replace(key, &admin.home, grant);
+        }
+        if self.password.is_some() && household::is_household(&self.directory) {
+            return Err(CliError::usage("the password of a household's page also protects its admin key")
+                .hint(format!("Change both with {}.", command!("nuthatch web password"))));
+        }
         if let Some((service, password)) = service.as_ref().zip(self.password.as_ref()) {
             admin_key::check_password(service, password)?;
         }
@@ -167,13 +191,19 @@ impl NewService {
             let logins = LoginFile::new(DataDir::open(directory).map_err(unwritable)?, directory);
             logins.set_password(&*env.clock, password).await?;
         }
+        let keeps_key = matches!(plan, Plan::Keep { .. });
         let admin_name = Box::pin(plan.apply(admin, &home, &person.name)).await?;
+        let household = self.is_household || (keeps_key && household::is_household(directory));
+        let disk = DataDir::open(directory).map_err(unwritable)?;
+        if household { disk.replace(household::MARKER, b"") } else { disk.remove(household::MARKER) }
+            .map_err(unwritable)?;
         Ok(Prepared {
             url: settings.url.to_string(),
             listen: settings.socket().to_string(),
             dir: directory.clone(),
             role: if admin_name.is_some() { "admin".into() } else { node_admin::person::role(&person) },
             admin: admin_name,
+            household,
             other_admins: admin_key::of_other_services(&keyset, &person.name),
             name: person.name,
             fingerprint: certificate::fingerprint(directory).filter(|_| settings.uses_tls()),
@@ -232,6 +262,7 @@ impl Prepared {
         let Self { url, listen, name, role, .. } = self;
         let mut text = format!("The fleet page is set up at {url}, and listens on TCP {listen}.\n");
         text += &match &self.admin {
+            Some(_) if self.household => "Your password signs a browser in, and unlocks it for changes.\n".into(),
             Some(admin) => format!(
                 "The unlock passphrase makes a browser an admin for five minutes. The audit log names it {admin:?}.\n\
                  To withdraw that key, run {}.\n",

@@ -9,6 +9,7 @@ mod allowed;
 mod certificate;
 pub(super) mod commands;
 mod gate;
+mod household;
 mod init;
 mod listener;
 mod login_file;
@@ -33,6 +34,7 @@ use node_session::{
 
 pub use self::{
     admin_key::{AdminGrant, new_unlock_passphrase},
+    household::{PAGE_ACCOUNT, check_granted_folder, grant_folders, is_household},
     init::{NewService, Prepared, SYSTEM_DIRECTORY},
     login_file::new_password,
     settings::{DEFAULT_PORT, PublicUrl, Settings},

@@ -105,8 +105,15 @@ pub async fn ask(
         return Err(CliError::usage("the fleet page needs a password").hint("Give it with --web-password-file FILE."));
     }
     let password = Some(until_valid(file.is_none(), async || new_password(file).map_err(rejected)).await?);
-    let mut new =
-        NewService { directory, settings, may_order: Some(may_order), admin: None, password, certificate: None };
+    let mut new = NewService {
+        directory,
+        settings,
+        may_order: Some(may_order),
+        admin: None,
+        password,
+        certificate: None,
+        is_household: false,
+    };
     new.check()?;
     if is_admin {
         new.check_for_admin()?;
