@@ -15,7 +15,7 @@ use node_session::{
     command,
     error::{CliError, Exit},
     lookup::{choose, selectors::Names},
-    options::args::HomeArgs,
+    options::{args::HomeArgs, value_parsers::job_name},
     render::cause::CauseText,
     session::OperatorSession,
     settings::units::{duration, lifetime},
@@ -152,7 +152,7 @@ pub struct BackUpArgs {
     #[command(flatten)]
     order: OrderArgs,
     /// Run only this job.
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = job_name)]
     job: Option<JobName>,
 }
 

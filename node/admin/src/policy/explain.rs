@@ -11,7 +11,7 @@ use node_session::{
     command,
     error::CliError,
     lookup::{clients, selectors::Names},
-    options::args::HomeArgs,
+    options::{args::HomeArgs, value_parsers::job_name},
     session::OperatorSession,
     terminal::{json_help, output::Output},
 };
@@ -42,7 +42,7 @@ pub struct Args {
     #[arg(value_name = "CLIENT[:PATH]")]
     client: String,
     /// Show the settings of this job.
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = job_name)]
     job: Option<JobName>,
     #[command(flatten)]
     home: HomeArgs,

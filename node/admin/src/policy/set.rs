@@ -4,7 +4,7 @@ use control::policy::{self, Change, Field, JobKey};
 use node_session::{
     command,
     error::CliError,
-    options::value_parsers::keyword,
+    options::value_parsers::{job_name, keyword},
     render::policy_text,
     session::OperatorSession,
     settings::units::switch,
@@ -50,7 +50,7 @@ pub struct Args {
     changes: Vec<Change>,
     /// Apply the settings only to this job. The job main has the plain settings, which the others inherit, except for
     /// the patterns that --job main adds to exclude.
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = job_name)]
     job: Option<JobName>,
     /// Apply the settings only to this path and everything below it.
     #[arg(long, value_name = "PATH", conflicts_with = "preset")]

@@ -5,7 +5,7 @@ use control::policy::{Item, Layers, Origin, shown_value};
 use node_host::text;
 use node_session::{
     error::CliError,
-    options::args::HomeArgs,
+    options::{args::HomeArgs, value_parsers::job_name},
     settings::units::size,
     terminal::{json_help, output::Output},
 };
@@ -31,7 +31,7 @@ pub struct Args {
     /// An absolute path on the client. End it with a slash to test a directory.
     path: String,
     /// Test only this job.
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = job_name)]
     job: Option<JobName>,
     /// The size of the file, to test it against the size limit.
     #[arg(long, value_parser = size)]

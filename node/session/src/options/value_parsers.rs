@@ -4,6 +4,7 @@ use actors_operator::Candidate;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use protocol::{
     crypto::adoption::NotACode,
+    job::JobName,
     limits::LABEL_BYTES_MAX,
     record::{TunnelUrl, is_address},
 };
@@ -22,6 +23,11 @@ pub fn label(text: &str) -> Result<String, String> {
 /// Accepts one of these lower-case keywords in any letter case. The argument must also set `ignore_case`.
 pub fn keyword<const N: usize>(words: [&'static str; N]) -> impl TypedValueParser<Value = String> {
     PossibleValuesParser::new(words).map(|word| word.to_lowercase())
+}
+
+/// Parses the name of a job in any letter case. Policies and snapshots have it in lower case.
+pub fn job_name(text: &str) -> Result<JobName, String> {
+    text.to_ascii_lowercase().parse()
 }
 
 /// Parses the optional reason for a change.
@@ -55,6 +61,13 @@ pub fn address(text: &str) -> Result<String, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_job_may_be_typed_with_capitals() {
+        assert_eq!(job_name("Photos").unwrap().as_str(), "photos");
+        assert!(job_name("Main").unwrap().is_main());
+        job_name("My photos").unwrap_err();
+    }
 
     #[test]
     fn orchestrators_are_named_in_two_ways() {

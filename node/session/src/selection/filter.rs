@@ -7,7 +7,7 @@ use protocol::{job::JobName, path::PathBuf, time::UnixMillis};
 
 use crate::{
     error::CliError,
-    options::{paths, period::Period},
+    options::{paths, period::Period, value_parsers::job_name},
 };
 
 /// The options that narrow the snapshots of a command.
@@ -23,7 +23,7 @@ pub struct FilterArgs {
     #[arg(long = "since", value_name = "TIME", value_parser = Period::parse, help_heading = HEADING)]
     taken_since: Option<Period>,
     /// Use only snapshots of this job. `main` is the job of the machine's plain settings.
-    #[arg(long = "job", value_name = "NAME", help_heading = HEADING)]
+    #[arg(long = "job", value_name = "NAME", help_heading = HEADING, value_parser = job_name)]
     of_job: Option<JobName>,
     /// Use only snapshots with this tag. `a,b` requires both tags. If repeated, one must match.
     #[arg(long = "tag", value_name = "TAG", help_heading = HEADING)]

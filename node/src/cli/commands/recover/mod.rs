@@ -24,7 +24,11 @@ use node_session::{
     error::{CliError, Exit},
     keys::{custody::Owner, new_keys, new_keys::NewKeysReport},
     lookup::choose,
-    options::{args::DataArgs, paths, patterns, value_parsers::address_or_url},
+    options::{
+        args::DataArgs,
+        paths, patterns,
+        value_parsers::{address_or_url, job_name},
+    },
     restore::{target, target::OverwriteMode},
     selection::{Reporter, require_job},
     session::{ClientSession, client_env},
@@ -96,7 +100,7 @@ pub struct Args {
     #[arg(long, value_name = "PATH", value_parser = paths::parser(), requires = "to")]
     first: Vec<PathBuf>,
     /// Also restore this job, although it has `wait_for` or is no longer in the policy. May be given several times.
-    #[arg(long = "with-job", value_name = "NAME", requires = "to")]
+    #[arg(long = "with-job", value_name = "NAME", requires = "to", value_parser = job_name)]
     with_jobs: Vec<JobName>,
     /// When to overwrite files that already exist in DEST.
     #[arg(long, value_name = "WHEN", value_enum, ignore_case = true, requires = "to")]

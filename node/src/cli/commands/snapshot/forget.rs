@@ -13,6 +13,7 @@ use node_session::{
     command,
     error::{CliError, Exit},
     lookup::clients,
+    options::value_parsers::job_name,
     render::jobs::{UNNAMED, add_job_column},
     selection::unknown_job,
     session::OperatorSession,
@@ -64,7 +65,7 @@ pub struct Args {
     all: bool,
     /// Select the snapshots of this job, which may have been removed from the policy. With another selection, limit
     /// that to the job.
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = job_name)]
     job: Option<JobName>,
     /// Apply --expired or --forgotten to every client.
     #[arg(long, requires = "which", conflicts_with_all = ["client", "snapshots", "all"])]

@@ -24,7 +24,11 @@ use node_session::{
     command,
     error::{CliError, ErrorCode, Exit},
     keys::clones,
-    options::{args::DataArgs, patterns, value_parsers::label},
+    options::{
+        args::DataArgs,
+        patterns,
+        value_parsers::{job_name, label},
+    },
     render::{
         job_result::{FileError, JobFailure, stopped},
         policy_text,
@@ -67,7 +71,7 @@ use super::{
 pub struct Args {
     /// Run this job of the policy, with its hooks, and keep the snapshot by its retention. It can be combined with a
     /// PATH or a stream. The job waits for a running backup, for as long as --retry-for says.
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = job_name)]
     job: Option<JobName>,
     /// A description to store with the snapshot.
     #[arg(long, default_value = "", hide_default_value = true)]
