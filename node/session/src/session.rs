@@ -27,6 +27,9 @@ const NO_CACHE_BYTES: usize = 1 << 20;
 /// The environment variable that locates a user's directories.
 const USER_VARIABLE: &str = if cfg!(windows) { "LOCALAPPDATA" } else { "HOME" };
 
+/// The data directory of the orchestrator's systemd unit.
+pub const ORCHESTRATOR_DATA: &str = "/var/lib/nuthatch-orchestrator";
+
 /// An operator's open directory and connection, for the duration of a command.
 pub struct OperatorSession {
     real: RealEnv,
@@ -143,6 +146,23 @@ pub fn absolute(path: &Path) -> Result<PathBuf, CliError> {
     }
 }
 
+/// The error for a missing operator's directory. On a server, the usual cause is a command without sudo.
+fn no_operator_directory(path: &Path) -> CliError {
+    let error = CliError::not_found(format!("there is no operator's directory at {}", path.display()));
+    // The unit's directory is a link into one that only root may enter.
+    let is_server = Path::new(ORCHESTRATOR_DATA).symlink_metadata().is_ok();
+    if is_server && !os::is_elevated() && home::default_path().is_some_and(|default| default == path) {
+        return error
+            .hint(format!("This machine is a backup server. If root has set it up, run the command {AS_ADMIN}."));
+    }
+    error.hint(format!(
+        "Give the directory with the cluster's keys with --home; the person who created the cluster has it. To create \
+         a cluster, run {setup} or {cluster_init}.",
+        setup = command!("nuthatch setup"),
+        cluster_init = command!("nuthatch cluster init")
+    ))
+}
+
 impl OperatorSession {
     /// Opens a session in the operator's directory, runs `work`, and closes the session even if `work` fails.
     pub async fn with<T>(home: &HomeArgs, work: impl AsyncFnOnce(&Self) -> Result<T, CliError>) -> Result<T, CliError> {
@@ -155,14 +175,7 @@ impl OperatorSession {
     #[env::boxed]
     pub async fn open(path: &Path) -> Result<Self, CliError> {
         if !path.is_dir() {
-            return Err(CliError::not_found(format!("there is no operator's directory at {}", path.display())).hint(
-                format!(
-                    "Give the directory with the cluster's keys with --home; the person who created the cluster has \
-                     it. To create a cluster, run {setup} or {cluster_init}.",
-                    setup = command!("nuthatch setup"),
-                    cluster_init = command!("nuthatch cluster init")
-                ),
-            ));
+            return Err(no_operator_directory(path));
         }
         let real = operator_env(path).await?;
         let home = Home::of(real.env());

@@ -16,6 +16,7 @@ use quick_xml::escape::escape;
 
 use super::{Home, key_text};
 use crate::{
+    command,
     error::CliError,
     session::OperatorSession,
     storage::{recovery, storages},
@@ -111,7 +112,7 @@ impl Sheet {
             parts.extend([
                 Part::Heading("After printing".into()),
                 Part::Paragraph(ABOUT_CONFIRM.into()),
-                Part::Verbatim("  nuthatch sheet --confirm CODE".into()),
+                Part::Verbatim(format!("  {}", command!("nuthatch sheet --confirm CODE").line())),
                 Part::Paragraph(format!("Confirmation code: {code}")),
             ]);
         }

@@ -84,7 +84,7 @@ async fn adopt(
         DiskArgs { address: Some(server.address.into()), port, any_dir: true, no_service: !server.is_service };
     let disk = Disk::check(mount_point, options, server.home)?;
     let added = NewCopy::adopting(&copy.storage.name).add(session, server.home, Target::Disk(disk), output).await?;
-    output.status(&added.summary);
+    output.status(&node_session::advice::render(&added.summary));
     Ok(())
 }
 

@@ -177,7 +177,7 @@ fn missing(all: &[Missing], is_alone: bool) -> Option<String> {
     let line = |missing: &Missing| {
         let step = match missing.safeguard {
             Safeguard::Kit if !is_alone => missing.step.clone(),
-            safeguard => command!("nuthatch").words(safeguard.command()?).as_written().line(),
+            safeguard => command!("nuthatch").words(safeguard.command()?).line(),
         };
         Some(format!("\n  {:<26}{step}", missing.safeguard.name()))
     };

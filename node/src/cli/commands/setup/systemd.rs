@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use node_session::{
     error::CliError,
+    session::ORCHESTRATOR_DATA,
     systemd::{STORAGE_CONFIG, STORAGE_UNIT, has_units, mount_unit, run, storage_user},
 };
 
@@ -14,7 +15,6 @@ use super::{
 };
 
 pub const ORCHESTRATOR_CONFIG: &str = "/etc/nuthatch/orchestrator.toml";
-const ORCHESTRATOR_DATA: &str = "/var/lib/nuthatch-orchestrator";
 const ORCHESTRATOR_UNIT: &str = "nuthatch-orchestrator";
 const STORAGE_DATA: &str = "/var/lib/nuthatch-storage";
 /// The data directories of both units, for a message.
