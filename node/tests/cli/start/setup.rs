@@ -387,7 +387,14 @@ fn setup_refuses_a_wrong_rebuild_and_then_rebuilds_the_server_on_its_old_disk() 
     site.run("sheet --confirm aaaa-aaaa").fails(1, "invalid", &["confirmation code"]);
     let sheet = site.run("sheet").well()["sheet"].as_str().unwrap().to_owned();
     let code = sheet.split_whitespace().last().unwrap();
+    // The page's service has no root key, and asks the same question in its own directory.
+    let is_reminded = || {
+        let of_service = site.run("sheet --home home/web").well()["sheet_missing"] == true;
+        (run(&mut site.command("status")).stdout.contains("No current recovery sheet"), of_service)
+    };
+    assert_eq!(is_reminded(), (true, true));
     assert_eq!(site.run(&format!("sheet --confirm {code}")).well()["sheet_missing"], false);
+    assert_eq!(is_reminded(), (false, false));
 
     let rebuild = |options: &str| run(site.rebuild(options).arg("--json"));
     rebuild("--dir disk --root-key sheet.html --yes").fails(1, "invalid", &["still running"]);

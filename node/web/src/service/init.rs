@@ -8,7 +8,12 @@ use std::{
 
 use env::Disk as _;
 use node_host::{DataDir, passphrase::Passphrase};
-use node_session::{command, error::CliError, home::Home, session::OperatorSession};
+use node_session::{
+    command,
+    error::CliError,
+    home::{Home, sheet::Sheet},
+    session::OperatorSession,
+};
 use protocol::{
     crypto::sign::Signer,
     ids::PublicKey,
@@ -186,6 +191,7 @@ impl NewService {
                 .hint("The service needs a key of its own. Give it an empty directory with --dir."));
         }
         home.save_cluster(&admin.home.admin()?.1.name, &admin.operator.trust())?;
+        Sheet::inform_service(admin, directory).await?;
         let person = self.grant(admin, key).await?;
         if let Some(password) = &self.password {
             let logins = LoginFile::new(DataDir::open(directory).map_err(unwritable)?, directory);

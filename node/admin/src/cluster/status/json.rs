@@ -43,6 +43,8 @@ pub(super) struct Report<'a> {
     orchestrators: Vec<Node<'a>>,
     issues: Vec<ClusterIssueJson<'a>>,
     storages: Vec<StorageJson>,
+    /// Whether this machine has the root key, and nobody has confirmed a current recovery sheet with it.
+    sheet_missing: bool,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -141,6 +143,7 @@ impl<'a> Report<'a> {
             orchestrators: nodes(status),
             issues: status.cluster_issues.iter().map(ClusterIssueJson::of).collect(),
             storages: storages(&status.roster).into_iter().map(StorageJson::of).collect(),
+            sheet_missing: status.lacks_sheet,
         }
     }
 }

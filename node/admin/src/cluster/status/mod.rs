@@ -81,6 +81,8 @@ struct Status {
     client_issues: Vec<Issue>,
     pruning: Option<PruningStatus>,
     storages: Vec<Storage>,
+    /// Whether this directory has the root key, and no confirmed sheet has it with all locations.
+    lacks_sheet: bool,
     now: UnixMillis,
 }
 
@@ -187,6 +189,7 @@ async fn gather(session: &OperatorSession) -> Result<Status, CliError> {
         client_counts: clients.as_deref().map(protection::counts),
         client_issues: clients.as_deref().map(protection::issues).unwrap_or_default(),
         pruning,
+        lacks_sheet: !storages.is_empty() && session.home.lacks_sheet(&storages),
         storages,
         now: session.env().clock.now(),
     })

@@ -26,6 +26,7 @@ pub(super) fn render(status: &Status, verbose: bool) -> String {
     let sections = [
         headline,
         issues(&status.cluster_issues, &status.client_issues, status.coverage, verbose),
+        sheet_reminder(status),
         storages(status),
         orchestrators(&status.roster, verbose),
         details(status, verbose),
@@ -100,6 +101,17 @@ pub(super) fn issues(
         );
     }
     lines.join("\n")
+}
+
+fn sheet_reminder(status: &Status) -> String {
+    if !status.lacks_sheet {
+        return String::new();
+    }
+    format!(
+        "Reminder: No current recovery sheet is confirmed, and a lost server cannot be rebuilt without one.\n\
+         Run {}, and follow its last paragraph.",
+        command!("nuthatch sheet")
+    )
 }
 
 fn storages(status: &Status) -> String {

@@ -3,6 +3,8 @@
 //!
 //! Invariant: the text and the page can both be given to `--root-key`, so nothing before the key looks like its lines.
 
+mod service;
+
 use node_host::{
     human,
     text::{OPTION_BREAK, safe, word},
@@ -76,11 +78,12 @@ impl Sheet {
         Self::new(title, &session.home, &session.operator.trust().addresses, &storages(session).await?)
     }
 
-    /// Whether the operator's directory has a root key, and no confirmed sheet has both that key and all locations.
+    /// Whether no confirmed sheet has both the root key and all locations. It is false in a directory that has neither
+    /// the root key nor, as a web service's does, a record of the sheet.
     #[env::boxed]
     pub async fn is_missing(session: &OperatorSession) -> Result<bool, CliError> {
         if !session.home.has_root_key() {
-            return Ok(false);
+            return service::lacks_sheet(session).await;
         }
         Ok(session.home.lacks_sheet(&storages(session).await?))
     }
@@ -88,7 +91,8 @@ impl Sheet {
     /// Records that somebody has read this code from a printed sheet.
     #[env::boxed]
     pub async fn confirm(session: &OperatorSession, code: &str) -> Result<(), CliError> {
-        Ok(session.home.confirm_sheet(code, &storages(session).await?)?)
+        session.home.confirm_sheet(code, &storages(session).await?)?;
+        service::update(&session.home)
     }
 
     fn new(title: String, home: &Home, addresses: &[String], storages: &[Storage]) -> Result<Self, CliError> {
@@ -205,12 +209,16 @@ fn location_lines(storages: &[Storage]) -> String {
     lines.concat()
 }
 
+fn lacks_a_line(printed: &str, current: &str) -> bool {
+    current.lines().any(|wanted| printed.lines().all(|line| line != wanted))
+}
+
 impl Home {
     /// Whether no confirmed sheet has the current root key and all current locations. It is false without a readable
     /// root key. If the locations on the confirmed sheet are unknown, the current ones are recorded as those.
-    fn lacks_sheet(&self, storages: &[Storage]) -> bool {
-        let Ok(Some(code)) = self.confirmation_code("") else { return false };
-        if !self.disk.read(CONFIRMED).is_ok_and(|confirmed| confirmed == code.as_bytes()) {
+    pub fn lacks_sheet(&self, storages: &[Storage]) -> bool {
+        let Some(is_confirmed) = self.is_root_key_confirmed() else { return false };
+        if !is_confirmed {
             return true;
         }
 
@@ -221,7 +229,13 @@ impl Home {
             let _ = self.disk.replace(LOCATIONS, current.as_bytes());
             return false;
         }
-        current.lines().any(|location| printed.lines().all(|line| line != location))
+        lacks_a_line(&printed, &current)
+    }
+
+    /// Whether the confirmed sheet has the current root key. Returns `None` without a readable root key.
+    fn is_root_key_confirmed(&self) -> Option<bool> {
+        let code = self.confirmation_code("").ok()??;
+        Some(self.disk.read(CONFIRMED).is_ok_and(|confirmed| confirmed == code.as_bytes()))
     }
 
     fn confirm_sheet(&self, code: &str, storages: &[Storage]) -> Result<(), Failure> {
