@@ -25,13 +25,20 @@ pub struct NewKeysReport {
 }
 
 /// Uploads the new key ring, which puts it in escrow if the machine consents, and points out an unsaved recovery kit.
-pub async fn finish(client: &mut Client, output: Output) -> NewKeysReport {
+/// With `uses_recovery_key`, the new kit is only a side effect of a recovery by that key, and nobody needs to save it.
+pub async fn finish(client: &mut Client, uses_recovery_key: bool, output: Output) -> NewKeysReport {
     let custody = custody::deposit(client, output).await.unwrap_or_default();
     let has_kit = client.profile().present().is_kit_kept();
     let mut old_kit_only = Vec::new();
     if client.profile().present().has_new_kit() && !has_kit {
-        old_kit_only = report_old_kit(client, custody.escrow.is_some(), output).await;
-        output.note(NEW_KIT);
+        let (names, note) = old_kit_locations(client, custody.escrow.is_some()).await;
+        old_kit_only = names;
+        if !uses_recovery_key || custody.escrow.is_none() {
+            if let Some(note) = note {
+                output.note(&note);
+            }
+            output.note(NEW_KIT);
+        }
     }
     let enrollment = client.current_enrollment().await;
     NewKeysReport {
@@ -45,22 +52,20 @@ pub async fn finish(client: &mut Client, output: Output) -> NewKeysReport {
     }
 }
 
-/// Says which storages and copies still need the old kit, and returns their names.
-async fn report_old_kit(client: &mut Client, has_escrow: bool, output: Output) -> Vec<String> {
+/// The names of the storages and copies that still need the old kit, and the note that says so.
+async fn old_kit_locations(client: &mut Client, has_escrow: bool) -> (Vec<String>, Option<String>) {
     let locations = match client.used_storages().await {
         Ok(used) => retired::old_kit_only(&used),
         Err(error) => {
-            output.note(&format!(
+            let note = format!(
                 "Note: with --from-storage, the new kit opens a storage or a copy only after that has received a new \
                  backup. They could not be listed: {error}"
-            ));
-            return Vec::new();
+            );
+            return (Vec::new(), Some(note));
         }
     };
-    if !locations.is_empty() {
-        output.note(&retired::old_kit_note(&locations, has_escrow));
-    }
-    locations.into_iter().map(|location| location.name).collect()
+    let note = (!locations.is_empty()).then(|| retired::old_kit_note(&locations, has_escrow));
+    (locations.into_iter().map(|location| location.name).collect(), note)
 }
 
 /// The name under which this process takes the client's locks.

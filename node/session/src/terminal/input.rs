@@ -55,6 +55,23 @@ pub fn agrees(question: &str) -> bool {
     io::stdin().read_line(&mut answer).is_ok() && is_yes(&answer)
 }
 
+/// Asks a yes-or-no question that has no default, until it gets one of the two. The end of the input counts as no.
+pub fn decides(question: &str) -> bool {
+    let mut question = format!("{question} [y/n]");
+    while let Ok(answer) = ask(&question, None) {
+        if is_yes(&answer) || is_no(&answer) {
+            return is_yes(&answer);
+        }
+        question = "Please answer y or n.".into();
+    }
+    false
+}
+
+/// Whether an answer is no.
+pub(super) fn is_no(answer: &str) -> bool {
+    ["n", "no"].contains(&answer.trim().to_lowercase().as_str())
+}
+
 /// Whether an answer is yes.
 pub(super) fn is_yes(answer: &str) -> bool {
     ["y", "yes"].contains(&answer.trim().to_lowercase().as_str())

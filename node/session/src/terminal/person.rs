@@ -15,6 +15,8 @@ use super::{
     output::{Output, say},
 };
 
+const NOT_RUN: &str = "That line was not run. Please answer y or n.";
+
 /// The way to the person who has started a command.
 #[derive(Debug)]
 pub enum Person {
@@ -55,12 +57,34 @@ impl Person {
         let mut answer = read();
         // The line may be a command that was pasted with this one.
         if answer.as_deref().is_some_and(|answer| !is_answer(answer)) {
-            say("That line was not run. Please answer y or n.");
+            say(NOT_RUN);
             answer = read();
         }
-        if let Some(answer) = answer {
-            return input::is_yes(&answer);
+        match answer {
+            Some(answer) => input::is_yes(&answer),
+            None => self.give_up(unattended),
         }
+    }
+
+    /// Like [`Self::agrees`], for a question that Enter must not decide: it is repeated until the answer is yes or no.
+    pub fn decides(&mut self, question: &str, unattended: bool, timeout: Duration) -> bool {
+        let terminal = match self {
+            Self::Absent => return unattended,
+            Self::AtStdin => return input::decides(question),
+            Self::AtTerminal(terminal) => &*terminal,
+        };
+        let default = if unattended { "yes" } else { "no" };
+        say(&format!("{question} [y/n; {default} if nobody answers in {} seconds]", timeout.as_secs()));
+        while let Ok(Some(answer)) = terminal.try_clone().and_then(|terminal| read_line(terminal, timeout)) {
+            if input::is_yes(&answer) || input::is_no(&answer) {
+                return input::is_yes(&answer);
+            }
+            say(if answer.trim().is_empty() { "Please answer y or n." } else { NOT_RUN });
+        }
+        self.give_up(unattended)
+    }
+
+    fn give_up(&mut self, unattended: bool) -> bool {
         say("Nobody has answered, so this continues as it does in a script.");
         *self = Self::Absent;
         unattended
@@ -68,7 +92,7 @@ impl Person {
 }
 
 fn is_answer(line: &str) -> bool {
-    input::is_yes(line) || ["", "n", "no"].contains(&line.trim().to_lowercase().as_str())
+    input::is_yes(line) || input::is_no(line) || line.trim().is_empty()
 }
 
 /// Reads a line, unless the input ends or the time is up. The thread of an unanswered question ends with the process.

@@ -113,6 +113,13 @@ struct Outcome {
     is_recovery_key: bool,
 }
 
+impl Outcome {
+    /// Whether the machine uses a recovery key, whose words replace those of its own kit.
+    fn has_recovery_key(&self) -> bool {
+        self.escrow.is_some() && self.is_recovery_key
+    }
+}
+
 /// Runs `enroll`.
 pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     #[cfg(windows)]
@@ -163,7 +170,10 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
                 recover = command!("nuthatch recover --help")
             ));
         }
-        kit::offer_to(person, &mut session.client, output).await.map(|()| started)
+        if !outcome.has_recovery_key() {
+            kit::offer_to(person, &mut session.client, output).await?;
+        }
+        Ok(started)
     };
     let done = Box::pin(done).await;
     let started = session.close(done).await?;
@@ -216,8 +226,7 @@ async fn accept_escrow(
 ) -> Result<Outcome, CliError> {
     let terms = client.escrow_terms().await.map_err(again)?;
     let is_company = client.profile().consent.ownership == Ownership::Company;
-    let is_accepted =
-        |terms: &Escrow| !args.no_escrow && (is_company || person.agrees(&question(terms), true, CONSENT_TIMEOUT));
+    let is_accepted = |terms: &Escrow| !args.no_escrow && (is_company || ask_consent(terms, person));
     let terms = terms.filter(is_accepted);
     let escrow = terms.as_ref().map(|terms| terms.key);
     let consent = Consent { escrow, ..client.profile().consent };
@@ -227,21 +236,23 @@ async fn accept_escrow(
     Ok(Outcome { is_new: true, ignored: Vec::new(), escrow, is_recovery_key })
 }
 
-fn question(terms: &Escrow) -> String {
+fn ask_consent(terms: &Escrow, person: &mut Person) -> bool {
     let key = terms.key;
     if terms.binding().is_some() {
-        format!(
+        let question = format!(
             "This cluster has a recovery key:\n  {key}\n\
-             Whoever has its words can recover this machine without its kit. With a backup disk, they can also read \
-             all of its backups, and no log records that. Accept it?"
-        )
-    } else {
-        format!(
-            "This cluster has a recovery key or escrow key:\n  {key}\n\
-             Its holders could recover this machine without its kit, and could read all of its backups. The audit log \
-             does not record a read from the storage itself. Accept it?"
-        )
+             Whoever has its words can get this machine's files back if it is lost. With a backup disk, they can also \
+             read all of its backups, and no log records that. If you decline, the backups stay private, and you must \
+             keep fifteen words of your own. Accept it?"
+        );
+        return person.decides(&question, true, CONSENT_TIMEOUT);
     }
+    let question = format!(
+        "This cluster has a recovery key or escrow key:\n  {key}\n\
+         Its holders could recover this machine without its kit, and could read all of its backups. The audit log \
+         does not record a read from the storage itself. Accept it?"
+    );
+    person.agrees(&question, true, CONSENT_TIMEOUT)
 }
 
 /// Checks an existing enrollment. It fails if the cluster refuses the client, but not if the cluster is unreachable.
@@ -316,7 +327,8 @@ async fn finish(
     let others = other_readers(outcome, ownership);
     let headline = if is_new { "Enrolled this machine" } else { "This machine is already enrolled" };
     let has_kit = client.profile().present().is_kit_kept();
-    let save_kit = if has_kit {
+    let or_kit = if outcome.has_recovery_key() { "" } else { " or with its recovery kit" };
+    let save_kit = if has_kit || outcome.has_recovery_key() {
         String::new()
     } else {
         let when = if is_running || args.run { "Next" } else { "Then" };
@@ -339,7 +351,7 @@ async fn finish(
         format!(
             "{headline} as {:?} (client {}).\n\
              Enrollment time: {}\n\
-             Its backups can be decrypted with its keys in {} or with its recovery kit.\n\
+             Its backups can be decrypted with its keys in {}{or_kit}.\n\
              {others}\n\
              {next}{save_kit}",
             enrollment.name,

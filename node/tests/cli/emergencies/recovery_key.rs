@@ -240,7 +240,8 @@ fn a_piped_token_is_followed_by_questions_on_the_terminal() {
 
     let (screen, has_accepted) = paste("declines", "", "n\ny\n");
     assert!(!has_accepted && screen.contains("no log records that") && screen.contains("key check"), "{screen}");
-    assert!(paste("accepts", "", "ls\ny\nn\n").1);
+    let (screen, has_accepted) = paste("accepts", "", "ls\n\ny\n");
+    assert!(has_accepted && !screen.contains("kit"), "{screen}");
     let (screen, has_accepted) = paste("scripted", "--json", "");
     assert!(has_accepted && !screen.contains("Accept it?"), "{screen}");
 }

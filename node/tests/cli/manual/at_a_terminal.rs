@@ -106,7 +106,7 @@ fn the_drill_after_a_fire_works_as_printed() {
     // Both disks of this test are directories on one file system.
     let (preview, rest) = said.split_once("Continue? [y/N]").unwrap();
     assert!(preview.contains("The new storage is on the copy's disk"), "{preview}");
-    assert!(rest.contains("A recovery key or escrow that opens them is not affected"), "{rest}");
+    assert!(!rest.contains("new recovery kit"), "{rest}");
     assert!(rest.contains("neither restores nor backs up the server's own folders"), "{rest}");
     assert_all_is_back(&terminals, "/mnt/usb");
 }

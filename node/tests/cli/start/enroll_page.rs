@@ -81,3 +81,15 @@ fn the_page_enrolls_once_and_shows_the_kit_until_its_copy_is_checked() {
     page.post("/enroll/finish", &[]).is(200, &["You can close this page"]);
     assert!(page.child.0.wait().unwrap().success());
 }
+
+#[test]
+#[ignore = "variation"]
+fn the_page_shows_no_kit_to_a_machine_that_accepts_the_recovery_key() {
+    let fleet = Fleet::ready();
+    crate::emergencies::recovery_key::set_recovery_key(&fleet);
+    let token = fleet.token(&[]);
+
+    let page = Page::open(&fleet.file("a"));
+    page.post("/enroll", &[("token", &*token), ("name", "laptop"), ("custody", "escrow")]).is(303, &[]);
+    page.get("/enroll").is(200, &["This computer is set up", "You have nothing else to keep"]);
+}

@@ -264,6 +264,7 @@ fn the_recovery_key_of_a_setup_replaces_a_machine_and_is_in_no_file_of_the_serve
     put(&site.path("words"), &words);
     let done = site.run("recover --token-file recovery-token --kit-file words --data-dir spare --yes").well();
     assert!(done["name"] == "a" && done["in_escrow"] == true, "{done}");
+    assert!(!done["notes"].to_string().contains("kit"), "{done}");
     site.assert_restores("back", "--data-dir spare");
 
     let seed = words.parse::<protocol::kit_words::KitWords>().unwrap().kit().seed().unwrap();

@@ -18,6 +18,8 @@ use tokio::{io::AsyncWriteExt as _, process::Command};
 pub(crate) struct Enrolled {
     pub(super) name: String,
     pub(super) is_agent_running: bool,
+    /// Whether it uses a family's recovery key, whose words replace those of its kit.
+    pub(super) has_recovery_key: bool,
     /// The recovery kit as HTML, until a copy of it has been checked.
     pub(crate) kit: Option<String>,
 }
@@ -40,10 +42,19 @@ pub(crate) async fn enrolled(data_dir: &Path) -> Result<Option<Enrolled>, CliErr
         let sheet = Sheet::of(&mut session.client, None, Output::new(true)).await;
         sheet.and_then(|sheet| kit::page_body(&sheet)).map(Some)
     };
+    let consent = session.client.profile().consent;
+    let mut has_recovery_key = false;
+    if consent != Default::default() {
+        session.client.link().try_for(kit::ORCHESTRATOR_TIMEOUT);
+        // Without an answer, the page shows the kit, which is never wrong to keep.
+        if let Ok(Some(terms)) = session.client.escrow_terms().await {
+            has_recovery_key = terms.binding().is_some() && consent.effective_key(Some(terms.key)).is_some();
+        }
+    }
     let name = session.client.enrollment().name.clone();
     let is_agent_running = is_scheduled(session.env());
     let kit = session.close(kit).await?;
-    Ok(Some(Enrolled { name, is_agent_running, kit }))
+    Ok(Some(Enrolled { name, is_agent_running, has_recovery_key, kit }))
 }
 
 /// Enrolls the machine and starts its service. `custody` is the form's answer on who else may decrypt the backups.

@@ -69,7 +69,7 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
         return rotated.map(drop);
     }
     let mut session = ClientSession::of(real)?;
-    output.result(Report::Rotated(new_keys::finish(&mut session.client, output).await), || {
+    output.result(Report::Rotated(new_keys::finish(&mut session.client, false, output).await), || {
         "This machine has new keys and remains the same client. If you keep a copy of its file `client`, replace it."
             .into()
     });

@@ -381,7 +381,8 @@ async fn finish_takeover(client: &mut Client, args: &Args, output: Output) -> Re
     if let Some(owner) = args.owner {
         client.consent(Consent { ownership: owner.into(), ..client.profile().consent }).await?;
     }
-    Ok(new_keys::finish(client, output).await)
+    let uses_recovery_key = args.token_file.is_some() && client.profile().consent.escrow.is_some();
+    Ok(new_keys::finish(client, uses_recovery_key, output).await)
 }
 
 fn taken_over(keys: &NewKeysReport) -> String {

@@ -84,11 +84,10 @@ fn would(recovery: &Recovery, args: &Args) -> Vec<String> {
         ),
         format!("revoke the keys of the old machine{}, and end its shares", last_seen.unwrap_or_default()),
     ];
-    if args.new_kit {
-        would.push("create a new recovery kit, so that the old kit cannot decrypt later backups".into());
-    }
     if recovery.keeps_escrow() {
         would.push("let this recovery key decrypt its later backups too".into());
+    } else if args.new_kit {
+        would.push("create a new recovery kit, so that the old kit cannot decrypt later backups".into());
     }
     if args.owner.map(Ownership::from) == Some(Ownership::Company) {
         would.push(
