@@ -47,7 +47,7 @@ fn two_of_three_escrow_parts_decrypt_backups_but_cannot_act_as_the_client() {
     assert_eq!(fleet.back_up("a").well()["in_escrow"], true);
     // Its keys change, and the domain's.
     let kit = words(&fleet, "a");
-    assert_eq!(recover(&fleet, "new", &kit, &["--yes"]).well()["in_escrow"], false, "only orchestrators say so");
+    recover(&fleet, "new", &kit, &["--yes"]).fails(2, "usage", &["--owner company", "--owner personal"]);
     assert_eq!(recover(&fleet, "new", &kit, &["--owner", "company", "--yes"]).well()["in_escrow"], true);
     fleet.operator(&["escrow", "request", "a", "--output", &fleet.file("request")]).well();
     let audit = || fleet.operator(&["audit"]).well().to_string();

@@ -122,7 +122,8 @@ pub struct Args {
     /// Also create a new recovery kit. Use this if someone else may have the current one.
     #[arg(long)]
     new_kit: bool,
-    /// The owner of this machine. Default: personal, which uses no escrow key until you consent here.
+    /// The owner of this machine. Default: personal, which uses no escrow key until you consent here. The replacement
+    /// of a company machine has no default, and a terminal asks.
     #[arg(long, value_enum, ignore_case = true)]
     owner: Option<Owner>,
     /// End an unfinished recovery without restoring the remaining files. This needs no kit, and changes no restored
@@ -178,7 +179,7 @@ pub async fn run(mut args: Args, output: Output) -> Result<Exit, CliError> {
     let data = args.data.path()?;
     let real = client_env(&data).await?;
     let began = real.env().clock.monotonic();
-    let takeover = match Box::pin(take_over(real.env(), &args, &secret, target.as_deref(), output)).await {
+    let takeover = match Box::pin(take_over(real.env(), &mut args, &secret, target.as_deref(), output)).await {
         stopped @ (Ok(Takeover::Declined) | Err(_)) => {
             real.close().await;
             return stopped.map(|_| Exit::Success);

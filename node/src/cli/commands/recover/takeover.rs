@@ -1,14 +1,19 @@
 //! The first step of `recover`: previews the takeover of a client, and replaces its keys.
 
-use actors_client::Recovery;
+use actors_client::{Profile, Recovery};
 use env::Env;
 use node_host::{
     human,
     text::{safe, safe_path},
 };
 use node_session::{
-    command, error::CliError, keys::new_keys::lock_holder, lookup::choose, restore::target, session::again,
-    terminal::output::Output,
+    command,
+    error::CliError,
+    keys::{custody::Owner, new_keys::lock_holder},
+    lookup::choose,
+    restore::target,
+    session::again,
+    terminal::{input, output::Output},
 };
 use protocol::{path::Path, replicated::Ownership};
 
@@ -28,7 +33,7 @@ pub enum Takeover {
 /// Previews the recovery and, if confirmed, takes over the client.
 pub async fn take_over(
     env: &Env,
-    args: &Args,
+    args: &mut Args,
     secret: &Secret,
     target: Option<&Path>,
     output: Output,
@@ -43,6 +48,7 @@ pub async fn take_over(
     };
 
     Box::pin(listing::require_jobs(env, &recovery, &args.with_jobs)).await?;
+    choose_owner(env, &recovery, args, output)?;
     let mut would = would(&recovery, args);
     if !args.yes && !output.is_json() {
         Box::pin(listing::show(env, &recovery, output)).await;
@@ -66,6 +72,26 @@ pub async fn take_over(
     recovery.replace_keys(env, args.new_kit, &lock_holder()).await.map_err(again)?;
     advise(&recovery, args, output);
     Ok(Takeover::Done)
+}
+
+/// Has the user choose the owner of a company machine's replacement, which would otherwise leave escrow unnoticed.
+/// Only orchestrators say that the old machine was the company's, so their word cannot count as consent.
+fn choose_owner(env: &Env, recovery: &Recovery, args: &mut Args, output: Output) -> Result<(), CliError> {
+    let was_company = recovery.found.status.custody().is_some_and(|custody| custody.ownership == Ownership::Company);
+    let keeps_own_consent = Profile::enrolled(&*env.disk).is_ok();
+    if !was_company || keeps_own_consent || args.owner.is_some() {
+        return Ok(());
+    }
+    if args.yes || !input::can_ask(output) {
+        return Err(CliError::usage("the old machine belonged to the company, so its replacement needs an owner")
+            .hint("Add --owner company to keep it in the company's escrow, or --owner personal to leave that."));
+    }
+    let is_company = input::decides(
+        "The old machine belonged to the company. Does this one too? The company can then decrypt its backups by \
+         escrow, and upgrade its program.",
+    );
+    args.owner = Some(if is_company { Owner::Company } else { Owner::Personal });
+    Ok(())
 }
 
 /// The effects of the takeover, as lines of the preview.
@@ -115,10 +141,10 @@ fn advise(recovery: &Recovery, args: &Args, output: Output) {
         ));
     }
     let loses_escrow = custody.escrow.is_some() && !recovery.keeps_escrow();
-    if args.owner.is_none() && (loses_escrow || custody.ownership == Ownership::Company) {
+    if loses_escrow && args.owner.is_none() && custody.ownership == Ownership::Personal {
         output.note(&format!(
-            "Note: the old machine belonged to the company or used a recovery key or escrow. This machine does not \
-             inherit that. To enable it, run {}, or repeat this command with --owner company.",
+            "Note: the old machine used a recovery key or escrow. This machine does not inherit that. To enable it, \
+             run {}.",
             command!("nuthatch escrow consent")
         ));
     }
