@@ -14,11 +14,16 @@ use crate::{command, error::CliError, terminal::input};
 pub fn read(path: &Path) -> Result<RecoveryToken, CliError> {
     let text =
         if path == Path::new("-") { input::read_stdin("Recovery token: ")? } else { input::read_secret_text(path)? };
-    if recovery_token::TEXT.find(&text).next().is_none() && token::TEXT.find(&text).next().is_some() {
+    parse(&text)
+}
+
+/// Finds the recovery token in a text.
+pub fn parse(text: &str) -> Result<RecoveryToken, CliError> {
+    if recovery_token::TEXT.find(text).next().is_none() && token::TEXT.find(text).next().is_some() {
         return Err(CliError::invalid("this token only enrolls new machines").hint(format!(
             "Ask an admin for a recovery token: {}",
             command!("nuthatch token create --recover NAME").line()
         )));
     }
-    text_file::word(recovery_token::TEXT, &text).parse().map_err(|error| CliError::invalid(format!("{error}")))
+    text_file::word(recovery_token::TEXT, text).parse().map_err(|error| CliError::invalid(format!("{error}")))
 }

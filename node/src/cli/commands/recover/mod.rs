@@ -4,6 +4,7 @@ mod agent;
 mod cautions;
 mod destination;
 mod files;
+mod guided;
 mod job;
 mod listing;
 mod losses;
@@ -55,6 +56,9 @@ use self::{
 
 /// Replace a lost machine, using its kit, a recovery key or escrow.
 ///
+/// Without arguments, a terminal asks for the line from the page's "Replace this machine", for a folder and for the
+/// fifteen words of the recovery key. It restores the files there, and starts the agent once you have moved them.
+///
 /// This machine takes over the lost machine's client, with its name, tags and snapshots, and the old keys stop working.
 /// You need no token and no admin, only the kit and the address of an orchestrator, which is printed on the kit's page.
 ///
@@ -74,6 +78,7 @@ use self::{
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<choose::Preview<Report>>("\
 Examples:
+  nuthatch recover
   nuthatch recover --orchestrator one.example.org:7300 --to /srv/back
   nuthatch recover --orchestrator one.example.org:7300 --kit-file kit \\
     --to / --overwrite if-changed --exclude /etc --exclude /var \\
@@ -133,6 +138,9 @@ pub struct Args {
     /// Recover without asking.
     #[arg(long)]
     yes: bool,
+    /// Whether a terminal has asked for the token and the destination.
+    #[arg(skip)]
+    is_guided: bool,
     #[command(flatten)]
     data: DataArgs,
 }
@@ -164,6 +172,8 @@ pub async fn run(mut args: Args, output: Output) -> Result<Exit, CliError> {
     if args.abandon {
         return Box::pin(job::abandon(&args.data, output)).await;
     }
+    let data = args.data.path()?;
+    let asked_secret = Box::pin(guided::ask(&mut args, &data, output)).await?;
     let target = args.to.as_deref().map(paths::local).transpose()?;
     if let Some(path) = args.first.iter().find(|path| !path.is_absolute()) {
         return Err(CliError::usage(format!(
@@ -174,9 +184,8 @@ pub async fn run(mut args: Args, output: Output) -> Result<Exit, CliError> {
     if let Some(target) = &target {
         args.exclude = patterns::expand(&args.exclude, &[target, Path::new("/")])?;
     }
-    let secret = Secret::read(&args)?;
-    args.new_kit |= args.token_file.is_some();
-    let data = args.data.path()?;
+    let secret = asked_secret.map_or_else(|| Secret::read(&args), Ok)?;
+    args.new_kit |= matches!(secret, Secret::Token(_));
     let real = client_env(&data).await?;
     let began = real.env().clock.monotonic();
     let takeover = match Box::pin(take_over(real.env(), &mut args, &secret, target.as_deref(), output)).await {
@@ -186,11 +195,17 @@ pub async fn run(mut args: Args, output: Output) -> Result<Exit, CliError> {
         }
         Ok(takeover) => takeover,
     };
+    // The user has chosen the folder, so a second question would add nothing.
+    args.yes |= args.is_guided;
 
     let mut session = ClientSession::of(real)?;
     let env = session.env().clone();
     let client = &mut session.client;
     let done = async {
+        // A later run does not ask for the owner again, so nothing that can fail comes before this.
+        if takeover == Takeover::Done {
+            record_owner(client, &args).await?;
+        }
         let Some(target) = &target else {
             let keys = finish_takeover(client, &args, output).await?;
             let news = taken_over(&keys);
@@ -210,7 +225,9 @@ pub async fn run(mut args: Args, output: Output) -> Result<Exit, CliError> {
     let is_recovered = matches!(done, Ok(Some(_)));
     let next = (is_recovered && !args.new_system).then(|| agent::prepare(&env, &data));
     let Some(exit) = session.close(done).await? else { return Ok(Exit::Success) };
-    if let Some(next) = next {
+    if args.is_guided && exit == Exit::Success && Box::pin(guided::start_agent(&data)).await? {
+        output.status("The agent is running, and backs up this machine from now on.");
+    } else if let Some(next) = next {
         output.note(&next);
     }
     Ok(exit)
@@ -379,11 +396,17 @@ fn overwriting(args: &Args) -> &'static str {
 
 /// Records the machine's owner, and deposits its new keys.
 async fn finish_takeover(client: &mut Client, args: &Args, output: Output) -> Result<NewKeysReport, CliError> {
+    record_owner(client, args).await?;
+    let has_token = args.token_file.is_some() || args.is_guided;
+    let uses_recovery_key = has_token && client.profile().consent.escrow.is_some();
+    Ok(new_keys::finish(client, uses_recovery_key, output).await)
+}
+
+async fn record_owner(client: &mut Client, args: &Args) -> Result<(), CliError> {
     if let Some(owner) = args.owner {
         client.consent(Consent { ownership: owner.into(), ..client.profile().consent }).await?;
     }
-    let uses_recovery_key = args.token_file.is_some() && client.profile().consent.escrow.is_some();
-    Ok(new_keys::finish(client, uses_recovery_key, output).await)
+    Ok(())
 }
 
 fn taken_over(keys: &NewKeysReport) -> String {

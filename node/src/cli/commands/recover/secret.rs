@@ -16,6 +16,8 @@ use super::Args;
 pub enum Secret {
     Kit(KitWords),
     Token(RecoveryToken),
+    /// None is needed, because this machine has taken over the client and only the restore remains.
+    OwnKeys,
 }
 
 impl Secret {
@@ -35,6 +37,7 @@ impl Secret {
     /// Looks up the client and decrypts its key ring. Returns `None` if this machine has already taken it over.
     pub async fn find(&self, env: &Env, args: &Args) -> Result<Option<Recovery>, CliError> {
         match self {
+            Self::OwnKeys => Ok(None),
             Self::Kit(words) if Recovery::has_replaced(env, words) => Ok(None),
             Self::Kit(words) => {
                 let recovery = Recovery::find(env, words, &args.orchestrators).await?;
