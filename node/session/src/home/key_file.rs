@@ -15,7 +15,7 @@ use protocol::{
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
-use super::VERSION;
+use super::{VERSION, key_text};
 
 /// The first byte of a root key in binary, without and with the cluster's first root key. Printed sheets have it.
 const FIRST_ROOT: u8 = 1;
@@ -149,7 +149,9 @@ impl EncryptedKeyFile {
         }
         let public = self.public()?;
         let encrypted = HEXLOWER.decode(self.sealed.as_bytes()).map_err(|_| damaged())?;
-        for spelling in passphrase.spellings() {
+        let typed = passphrase.as_str();
+        let printed = key_text::printed_passphrase(typed).filter(|printed| printed.as_str() != typed);
+        for spelling in passphrase.spellings().chain(printed.as_ref().map(|printed| printed.as_str())) {
             let key = self.kdf.derive(spelling)?;
             let mut buffer = Zeroizing::new(encrypted.clone());
             if encryption::open_in_place(name, &key, &encryption::nonce(0), &public.0, &mut buffer).is_ok() {

@@ -6,8 +6,10 @@
 use std::{io::IsTerminal as _, path::Path};
 
 use data_encoding::BASE32_NOPAD;
-use node_host::text;
+use env::Rng;
+use node_host::{passphrase::Passphrase, text};
 use protocol::failure::Failure;
+use zeroize::Zeroizing;
 
 use super::EncryptedKeyFile;
 use crate::{
@@ -18,6 +20,7 @@ use crate::{
 const LINE_BYTES: usize = 15;
 const DATA_CHARS: usize = 24;
 const GROUP_CHARS: usize = 4;
+const PASSPHRASE_CHARS: usize = 20;
 const LINE_CHARS: usize = DATA_CHARS + GROUP_CHARS;
 /// The alphabets of RFC 4648 and of Crockford, who leaves out the letters that look like digits.
 const STANDARD: &str = "ABCDEFGHIJKLMNOPQRSTUVWXYZ234567";
@@ -39,6 +42,20 @@ pub(super) fn lines(key: &EncryptedKeyFile) -> Result<String, Failure> {
 pub(super) fn confirmation_code(key: &EncryptedKeyFile, locations: &str) -> Result<String, Failure> {
     let hash = blake3::derive_key(CONFIRMATION_CONTEXT, &[&key.to_bytes()?[..], locations.as_bytes()].concat());
     Ok(grouped(&encode(&hash[..5])).replace(' ', "-"))
+}
+
+/// A random passphrase of 100 bits, in the letters and groups of the key's lines.
+pub(super) fn new_passphrase(rng: &dyn Rng) -> Passphrase {
+    let letters: String = encode(&rng.array::<LINE_BYTES>()).chars().take(PASSPHRASE_CHARS).collect();
+    Passphrase::new(&grouped(&letters).replace(' ', "-"))
+}
+
+/// The passphrase that a sheet prints, if `typed` is one in other letter case, with other separators or with letters
+/// for digits.
+pub(super) fn printed_passphrase(typed: &str) -> Option<Zeroizing<String>> {
+    let letters = Zeroizing::new(normalize(typed));
+    let is_generated = letters.len() == PASSPHRASE_CHARS && letters.chars().all(|letter| PRINTED.contains(letter));
+    is_generated.then(|| Zeroizing::new(grouped(&letters).replace(' ', "-")))
 }
 
 /// Removes separators, and corrects the letters that people type for digits.
@@ -157,7 +174,7 @@ fn ask() -> Result<EncryptedKeyFile, CliError> {
 
 #[cfg(test)]
 mod tests {
-    use node_host::{OsRandom, passphrase::Passphrase};
+    use node_host::OsRandom;
     use protocol::ids::PublicKey;
 
     use super::*;

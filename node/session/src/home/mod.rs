@@ -6,6 +6,7 @@
 //! | `root-next.json`, `root-<key>.json` | the next root key during a rotation, and the previous ones |
 //! | `sheet-confirmed` | the code of the root key on the recovery sheet that somebody has confirmed |
 //! | `sheet-locations` | the locations on that sheet |
+//! | `sheet-household` | nothing; it says that the first sheet has the passphrase and the recovery key |
 //! | `sheet-service` | the path of the web service's directory, whose `sheet-printed` repeats those two |
 //! | `admin.json` | the admin key |
 //! | `unlock.json` | in a web service's directory: its admin key, encrypted with a passphrase |

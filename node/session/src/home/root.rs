@@ -6,7 +6,7 @@ use protocol::{crypto::sign::Signer, failure::Failure, ids::PublicKey};
 
 use super::{EncryptedKeyFile, Home, KeyKind};
 
-const ROOT: &str = "root.json";
+pub(super) const ROOT: &str = "root.json";
 const NEXT: &str = "root-next.json";
 
 impl Home {
@@ -86,6 +86,8 @@ impl Home {
     pub fn advance_root_key(&self) -> Result<(), Failure> {
         if let Some(next) = self.read::<EncryptedKeyFile>(NEXT)? {
             self.put_root_key(&next)?;
+            // A household's first sheet has the passphrase of the former key.
+            self.disk.remove(super::sheet::HOUSEHOLD).map_err(|error| self.failure("write", &error))?;
         }
         self.disk.remove(NEXT).map_err(|error| self.failure("write", &error))
     }

@@ -242,6 +242,11 @@ pub fn say(text: &str) {
     let _ = writeln!(io::stderr().lock(), "{}", printable(text.trim_end_matches('\n')));
 }
 
+/// Clears the terminal on stderr. Its scrollback stays.
+pub fn clear_screen() {
+    let _ = write!(io::stderr().lock(), "\x1b[H\x1b[2J");
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -189,8 +189,10 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
         }
     };
     let new = NewCopy { name, storage, adopt, settings };
-    let added =
-        OperatorSession::with(&home, async |session| new.add(session, &home_path, target, output).await).await?;
+    let (added, sheets_outdated) = OperatorSession::with(&home, async |session| {
+        Ok((new.add(session, &home_path, target, output).await?, super::sheets_outdated(session)))
+    })
+    .await?;
     let Added { location, findings, summary, .. } = added;
     let cache_warning = location.settings.has_write_cache().then(|| super::write_cache_warning(&new.name));
     let report = Report {
@@ -203,7 +205,7 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
     };
     output.result_with_advice(report, || summary);
     new.settings.warn(output);
-    output.note(super::SHEETS_OUTDATED);
+    output.note(sheets_outdated);
     Ok(())
 }
 

@@ -42,9 +42,16 @@ pub use self::{
 
 /// The time after which the waiver of an interrupted command ends. Each run renews it.
 const WAIVER_SECS: u64 = 86_400;
+
 /// The note that follows each change of a storage's locations.
-const SHEETS_OUTDATED: &str = "Note: Printed recovery kits and sheets do not show this change; the kits' words stay \
-    valid. Print them again with `nuthatch sheet` here, and `nuthatch key export` on each machine.";
+fn sheets_outdated(session: &OperatorSession) -> &'static str {
+    if session.home.is_household() {
+        return "Note: The recovery sheet does not show this change. Write a new copy's address and login on it. Then \
+            run `nuthatch sheet`, and follow its last paragraph.";
+    }
+    "Note: Printed recovery kits and sheets do not show this change; the kits' words stay valid. Print them again with \
+     `nuthatch sheet` here, and `nuthatch key export` on each machine."
+}
 
 /// Keep copies of a storage in other buckets, on disks or on SFTP servers.
 #[derive(Debug, Subcommand)]

@@ -142,7 +142,7 @@ async fn promote(session: &OperatorSession, args: &Args, output: Output) -> Resu
     if !unerased.is_empty() {
         output.note(&format!("Warning: {}", erased_files_are_back(&unerased)));
     }
-    output.note(super::SHEETS_OUTDATED);
+    output.note(super::sheets_outdated(session));
     Ok(())
 }
 

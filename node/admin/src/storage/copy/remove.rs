@@ -84,7 +84,7 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
                     format!("Removed the copy {name:?}. Its objects stay at {url}. Disable its credential.")
                 }
             });
-            output.note(super::SHEETS_OUTDATED);
+            output.note(super::sheets_outdated(session));
         }
         Ok(())
     })

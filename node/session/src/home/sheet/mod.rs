@@ -1,8 +1,9 @@
 //! The administrator's recovery sheet: the encrypted root key, and the command that rebuilds the server from each
-//! location. It holds no passphrase and no credential.
+//! location. It holds no credential, and only a household's first sheet has a passphrase.
 //!
 //! Invariant: the text and the page can both be given to `--root-key`, so nothing before the key looks like its lines.
 
+mod household;
 mod service;
 
 use node_host::{
@@ -16,6 +17,8 @@ use protocol::{
 use qrcode::{EcLevel, QrCode, render::svg};
 use quick_xml::escape::escape;
 
+pub(super) use self::household::HOUSEHOLD;
+pub use self::household::{HouseholdKeys, NewServer};
 use super::{Home, key_text};
 use crate::{
     command,
@@ -97,7 +100,9 @@ impl Sheet {
 
     fn new(title: String, home: &Home, addresses: &[String], storages: &[Storage]) -> Result<Self, CliError> {
         let key = home.encrypted_root_key()?;
-        let mut parts = vec![Part::Paragraph(KEEP.into()), Part::Heading("The root key".into())];
+        let (keep, rebuild) =
+            if home.is_household() { (household::KEEP_FIRST, household::REBUILD) } else { (KEEP, REBUILD) };
+        let mut parts = vec![Part::Paragraph(keep.into()), Part::Heading("The root key".into())];
         match &key {
             Some(key) => parts.extend([Part::Key(key_text::lines(key)?), Part::Paragraph(ABOUT_KEY.into())]),
             None => parts.push(Part::Paragraph(NO_KEY.into())),
@@ -109,7 +114,7 @@ impl Sheet {
             Part::Paragraph(format!("Machines look for the server at {}.", safe(&addresses.join(", ")))),
         ]);
         for storage in storages {
-            parts.extend(storage.locations().iter().flat_map(|location| describe(storage, location)));
+            parts.extend(storage.locations().iter().flat_map(|location| describe(rebuild, storage, location)));
         }
         if let Some(key) = &key {
             let code = key_text::confirmation_code(key, &location_lines(storages))?;
@@ -159,15 +164,15 @@ impl Sheet {
     }
 }
 
-/// The command that rebuilds the server from one location.
-fn describe(storage: &Storage, location: &Location) -> [Part; 3] {
+/// The command that rebuilds the server from one location. It begins with `rebuild`.
+fn describe(rebuild: &str, storage: &Storage, location: &Location) -> [Part; 3] {
     let is_primary = location.slot == storage.primary().slot;
     let role = if is_primary { "the primary" } else { "a copy" };
     let about = format!("{:?} is {role} of the storage {:?}", location.storage.name, storage.name);
     if let Some(address) = location.settings.remote() {
         return [
             Part::Paragraph(format!("{about}.\n{}", recovery::remote_needs(&address))),
-            Part::Verbatim(format!("  {REBUILD} --dir NEW_DISK{OPTION_BREAK}--from {}", word(&address))),
+            Part::Verbatim(format!("  {rebuild} --dir NEW_DISK{OPTION_BREAK}--from {}", word(&address))),
             Part::Blank("The login is kept at:"),
         ];
     }
@@ -175,11 +180,11 @@ fn describe(storage: &Storage, location: &Location) -> [Part; 3] {
         let options = if is_primary { "--dir MOUNT_POINT" } else { "--from MOUNT_POINT --dir NEW_DISK" };
         return [
             Part::Paragraph(format!("{about}.\nIt is a disk, and was served at {}.", safe(&location.storage.endpoint))),
-            Part::Verbatim(format!("  {REBUILD} {options}")),
+            Part::Verbatim(format!("  {rebuild} {options}")),
             Part::Blank("The disk is kept at:"),
         ];
     }
-    let start = if is_primary { REBUILD.to_owned() } else { format!("{REBUILD}{OPTION_BREAK}--dir NEW_DISK") };
+    let start = if is_primary { rebuild.to_owned() } else { format!("{rebuild}{OPTION_BREAK}--dir NEW_DISK") };
     [
         Part::Paragraph(format!("{about}.")),
         Part::Verbatim(recovery::command(&start, "--from", &location.storage)),

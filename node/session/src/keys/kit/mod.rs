@@ -79,7 +79,7 @@ fn if_lost(profile: &Profile) -> String {
 }
 
 /// Lays out the words of a kit in numbered rows.
-fn rows(words: &[&str]) -> String {
+pub(crate) fn rows(words: &[&str]) -> String {
     let cells: Vec<String> = words.iter().zip(1..).map(|(word, number)| format!("{number:>4} {word}")).collect();
     human::columns(&cells.chunks(ROW).map(<[String]>::to_vec).collect::<Vec<_>>(), &[])
 }

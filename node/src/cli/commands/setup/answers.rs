@@ -25,7 +25,7 @@ use protocol::{
 };
 
 use super::{
-    Args,
+    Args, household,
     prompt::{Rejected, is_refusal, until_valid},
     rebuild::source::Source,
     state::{Choices, SERVER_DATA, Stage, State},
@@ -41,9 +41,11 @@ const LOOPBACK: &str = "127.0.0.1";
 
 /// The answers that are not kept in the state.
 pub struct Answers {
+    /// Whether this machine has no cluster yet.
+    pub is_new: bool,
     /// The bucket, until the cluster has its storage. None for the built-in storage.
     pub bucket: Option<(Storage, Keys)>,
-    /// The passphrase of the root key, until the cluster exists.
+    /// The passphrase of the root key, if this run has asked for it or generated it.
     pub passphrase: Option<Passphrase>,
     /// The cluster's first policy.
     pub policy: Layer,
@@ -62,7 +64,7 @@ pub enum Gathered {
 /// Collects the choices. It creates only the storage's directory.
 pub async fn gather(args: &Args, home: &Path, earlier: Option<State>, output: Output) -> Result<Gathered, CliError> {
     let has_cluster = has_cluster(home)?;
-    let choices = choices(args, earlier.as_ref(), has_cluster)?;
+    let mut choices = choices(args, earlier.as_ref(), has_cluster)?;
     // Bad sources are refused before any question is asked.
     first_policy(&choices.sources, None)?;
     // `is_new` means that this machine has no cluster yet.
@@ -70,7 +72,13 @@ pub async fn gather(args: &Args, home: &Path, earlier: Option<State>, output: Ou
         // Until the orchestrator is adopted, nothing depends on its address.
         Some(earlier) if has_cluster || is_adopted(&earlier.data_dir)? => (unchanged(args, earlier)?, false),
         None if has_cluster => return Err(not_ours(format!("{} holds the keys of a cluster", home.display()))),
-        earlier => (begin(args, home, earlier, output).await?, true),
+        mut earlier => {
+            if let Some(earlier) = &mut earlier {
+                household::discard_unused_keys(earlier, home, output)?;
+                choices.recovery_key = earlier.choices.recovery_key;
+            }
+            (begin(args, home, earlier, output).await?, true)
+        }
     };
     state.choices = choices;
     let bucket = match Box::pin(storage::choose(args, &mut state, is_new, output)).await? {
@@ -83,10 +91,12 @@ pub async fn gather(args: &Args, home: &Path, earlier: Option<State>, output: Ou
         if args.address.is_none() {
             ask_address(args, &mut state).await?;
         }
+        state.is_household = household::is_wanted(args, &state, home, output)?;
     }
     let policy = first_policy(&state.choices.sources, state.directory.as_deref())?;
-    let passphrase = if has_cluster { None } else { Some(root_passphrase(args, output).await?) };
-    Ok(Gathered::New(Box::new((state, Answers { bucket, passphrase, policy, recovery_key: None }))))
+    let needs_passphrase = !has_cluster && !state.is_household;
+    let passphrase = if needs_passphrase { Some(root_passphrase(args, output).await?) } else { None };
+    Ok(Gathered::New(Box::new((state, Answers { is_new, bucket, passphrase, policy, recovery_key: None }))))
 }
 
 /// Whether the operator's directory has the keys of a cluster.

@@ -42,7 +42,7 @@ use protocol::{
 
 use super::{
     Args,
-    answers::Answers,
+    answers::{Answers, has_cluster},
     recovery_key,
     state::{Stage, State},
     storage::{STORAGE, location},
@@ -92,7 +92,9 @@ pub async fn configure(
     answers: Answers,
     output: Output,
 ) -> Result<Outcome, CliError> {
-    if let Some(passphrase) = &answers.passphrase {
+    if let Some(passphrase) = &answers.passphrase
+        && !has_cluster(home)?
+    {
         let code = adoption_code(state).await?;
         let candidates = [Candidate { name: host_name(), address: state.socket(state.port), code }];
         NewCluster { name: &state.choices.name, candidates: &candidates, admin: &root::user(), passphrase }
@@ -130,7 +132,8 @@ pub async fn configure(
             Box::pin(this_machine::enroll(session, state, output)).await?;
         }
         let mut outcome = outcome(session, state).await?;
-        if is_unfinished && !state.is_alone {
+        // A household's page makes its tokens.
+        if is_unfinished && !state.is_alone && !state.is_household {
             let uses = state.choices.machines;
             let new = NewToken { domain: &name, uses, lasts: TOKEN_LIFETIME, tags: &[], name: "setup" };
             let (token, expires_ms) = new.make(session).await?;

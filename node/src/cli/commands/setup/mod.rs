@@ -5,6 +5,7 @@
 
 mod answers;
 mod cluster;
+mod household;
 mod join;
 mod opening;
 mod prompt;
@@ -56,6 +57,9 @@ use self::{
 /// Creates a cluster of one orchestrator with a storage, a domain, a retention policy and weekly pruning,
 /// and prints a token. Each machine to back up then runs `nuthatch enroll`. On a terminal, and without
 /// --passphrase-file, the command also asks for this machine's folders, and backs them up at once.
+///
+/// For several machines under systemd, a terminal offers a household's setup. It asks for one password, shows one sheet
+/// with all keys to print, and ends with the address of the page, which adds the machines.
 ///
 /// Where the systemd units are installed, root gets services that start at boot. Elsewhere the server runs
 /// in the background after those questions, and in the foreground otherwise. The command can be run again after an
@@ -206,8 +210,12 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         Gathered::New(gathered) => *gathered,
         Gathered::Lost(source) => return Box::pin(rebuild::run(&args, &home, Some(*source), output)).await,
     };
-    let page = web::ask(&args, &state, &home, answers.passphrase.as_ref(), output).await?;
-    let unshown = recovery_key::ask(&args, &mut state, &home, output)?;
+    let (page, unshown) = if state.is_household {
+        (Box::pin(household::ask(&args, &mut state, &mut answers, &home, output)).await?, None)
+    } else {
+        let page = web::ask(&args, &state, &home, answers.passphrase.as_ref(), output).await?;
+        (page, recovery_key::ask(&args, &mut state, &home, output)?)
+    };
     answers.recovery_key = recovery_key::public(&state, unshown.as_ref())?;
 
     Box::pin(opening::begin(&mut state, &home, output)).await?;
@@ -265,13 +273,26 @@ async fn conclude(
 ) -> Result<Exit, CliError> {
     // The token is shown only once, so neither a failure here nor a long backup may come before the result.
     let page = Box::pin(web::configure(page, home)).await;
+    let page = page.and_then(|page| household::finish_page(state, home).map(|()| page));
     let page = page.inspect_err(|error| output.note(&format!("Warning: the fleet page is not ready: {error}")));
     let mut exit = if page.is_ok() { Exit::Success } else { Exit::Failed };
     let page = page.ok().flatten();
     let summary =
         Summary { state, home, outcome: &outcome, page: page.as_ref(), unshown: unshown.as_ref(), is_rebuilt };
 
-    if state.own_sources.is_some() && args.is_guided(output) {
+    if state.is_household {
+        let mut agent = None;
+        if state.own_sources.is_some() && (state.is_service || server.lifetime == Lifetime::Background) {
+            match Box::pin(this_machine::start_agent(state.is_service)).await {
+                Ok(started) => agent = started,
+                Err(error) => {
+                    output.error(&error);
+                    exit = Exit::Failed;
+                }
+            }
+        }
+        summary.print(Some(server.describe(state, home, agent.as_ref())), output);
+    } else if state.own_sources.is_some() && args.is_guided(output) {
         summary.print(None, output);
         let backup = Box::pin(protect_this_machine(home, state, &server, output)).await;
         exit = if exit == Exit::Success { backup } else { exit };

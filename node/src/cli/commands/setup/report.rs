@@ -64,10 +64,34 @@ impl Summary<'_> {
             missing: outcome.missing.iter().map(|missing| missing.safeguard.name()).collect(),
         };
         output.result_with_advice(report, || {
+            if state.is_household && !self.is_rebuilt {
+                return self.for_household(ending).join("\n\n");
+            }
             let mut parts = if state.is_alone { self.for_one_machine() } else { self.for_several_machines() };
             parts.extend(ending);
             parts.join("\n\n")
         });
+    }
+
+    /// The page lists what is still missing, so the text only leads there.
+    fn for_household(&self, ending: Option<String>) -> Vec<String> {
+        let Self { state, outcome, .. } = self;
+        let mut parts = vec![format!("The server is ready, and stores the backups in {}.", outcome.location)];
+        parts.extend(ending);
+        if state.is_on_loopback() {
+            parts.push(LOOPBACK_ONLY.into());
+        } else {
+            parts.push(format!("If this machine has a firewall, open {}, and the page's port.", self.ports(true)));
+        }
+        if state.has_page {
+            parts.extend(self.page.map(Prepared::text));
+            let url = web::url(state, self.home).unwrap_or_default();
+            parts
+                .push(format!("Keep the password and the sheet. Next, sign in and choose \"Add a machine\":\n  {url}"));
+        } else {
+            parts.push(format!("To finish the page, run {} again.", command!("nuthatch setup")));
+        }
+        parts
     }
 
     fn for_one_machine(&self) -> Vec<String> {
@@ -87,12 +111,14 @@ impl Summary<'_> {
         parts.extend(missing(&outcome.missing, false));
         if self.is_rebuilt {
             parts.extend(self.page.map(Prepared::text));
-            parts.push(format!(
+            parts.push(if state.is_household {
+                "To bring a lost machine back, choose \"Replace this machine\" on the page.".into()
+            } else { format!(
                 "To bring a lost machine back, run {recover} on its replacement. With the recovery key instead of its \
                  kit,\nfirst run {token_create} here.",
                 recover = command!("nuthatch recover").as_written(),
                 token_create = command!("nuthatch token create --recover NAME").as_written()
-            ));
+            )});
             parts.push(
                 "A rebuild neither restores nor backs up the server's own folders. If the lost server had any,\n\
                  follow \"After a fire\" in the manual, from step 4."
@@ -110,7 +136,7 @@ impl Summary<'_> {
             recovery_key::to_keep(state)
         ));
         parts.extend(self.unshown.map(RecoveryKey::text));
-        parts.push(web::text(self.page, state));
+        parts.push(web::text(self.page, state, self.home));
         parts.push(match &outcome.token {
             Some(token) => format!(
                 "On each machine to back up, run {enroll} as root, and paste this token.\n\
@@ -130,6 +156,12 @@ impl Summary<'_> {
         parts
     }
 
+    fn ports(&self, has_tcp: bool) -> String {
+        let kinds = if has_tcp { "UDP and TCP" } else { "UDP" };
+        let storage = self.state.directory.as_ref().map(|_| format!(" and TCP port {}", self.state.storage_port));
+        format!("{kinds} port {}{}", self.state.port, storage.unwrap_or_default())
+    }
+
     fn facts(&self, has_tcp: bool) -> String {
         let Self { state, outcome, .. } = self;
         let mut lines = vec![format!("Storage    {}", outcome.location)];
@@ -146,9 +178,7 @@ impl Summary<'_> {
         if !outcome.copies.is_empty() {
             lines.push(format!("Copies     {}", outcome.copies.join(", ")));
         }
-        let kinds = if has_tcp { "UDP and TCP" } else { "UDP" };
-        let storage = state.directory.as_ref().map(|_| format!(" and TCP port {}", state.storage_port));
-        let ports = format!("{kinds} port {}{}", state.port, storage.unwrap_or_default());
+        let ports = self.ports(has_tcp);
         let firewall = if state.is_on_loopback() { "" } else { "; open them in the firewall" };
         lines.push(format!("Server     {}, {ports}{firewall}", state.address));
         lines.push(match (outcome.is_pruned, state.rebuild.is_some()) {

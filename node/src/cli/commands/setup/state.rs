@@ -87,6 +87,15 @@ pub struct State {
     /// The public half of the recovery key, once its words were typed back.
     #[serde(default)]
     pub recovery_key: Option<String>,
+    /// Whether the cluster is a household's, with one password and one sheet.
+    #[serde(default)]
+    pub is_household: bool,
+    /// The folders of this machine that a household's page may show.
+    #[serde(default)]
+    pub page_folders: Vec<PathBuf>,
+    /// Whether a household's page is set up. Later runs leave it alone.
+    #[serde(default)]
+    pub has_page: bool,
     /// The remaining choices.
     pub choices: Choices,
     /// The folders of this machine, if it is backed up too. An empty list follows the cluster's policy.

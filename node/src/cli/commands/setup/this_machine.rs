@@ -43,7 +43,7 @@ pub fn default_sources() -> Vec<String> {
     defaults.unwrap_or_default().iter().map(|path| (*path).to_owned()).collect()
 }
 
-fn data_dir() -> Result<PathBuf, CliError> {
+pub fn data_dir() -> Result<PathBuf, CliError> {
     DataArgs { data_dir: std::env::var_os("NUTHATCH_DATA_DIR").map(Into::into) }.path()
 }
 
@@ -73,16 +73,22 @@ pub async fn ask(cluster_sources: &[String]) -> Result<Option<Vec<String>>, CliE
     .await
 }
 
-/// The absolute paths in an answer. A comma may also be part of a folder's name.
+/// The paths in an answer. A comma may also be part of a folder's name.
+pub fn split_folders(answer: &str) -> Vec<&str> {
+    if expand_home(answer.into()).exists() {
+        return vec![answer];
+    }
+    answer.split(',').map(str::trim).filter(|typed| !typed.is_empty()).collect()
+}
+
+/// The absolute paths of the folders in an answer.
 fn folders(answer: &str) -> Result<Vec<String>, CliError> {
-    let is_single_path = expand_home(answer.into()).exists();
-    let typed: Vec<&str> = if is_single_path { vec![answer] } else { answer.split(',').map(str::trim).collect() };
     let folder = |typed: &str| {
         let path: PathBuf = absolute(&expand_home(typed.into()))?.components().collect();
         path.read_dir().map_err(|error| CliError::file("read the folder", &path, &error))?;
         path.into_os_string().into_string().map_err(|_| CliError::usage(format!("the path of {typed} is not UTF-8")))
     };
-    let folders = typed.into_iter().filter(|typed| !typed.is_empty()).map(folder).collect::<Result<Vec<_>, _>>()?;
+    let folders = split_folders(answer).into_iter().map(folder).collect::<Result<Vec<_>, _>>()?;
     if folders.is_empty() {
         return Err(CliError::usage("that names no folder"));
     }

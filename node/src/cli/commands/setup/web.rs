@@ -29,9 +29,10 @@ use super::{
 #[derive(Debug, clap::Args)]
 pub struct WebArgs {
     /// Serve the fleet page over HTTPS, behind a password. A viewer only watches, an operator can also order and pause
-    /// backups, and an admin can be unlocked with a passphrase to change settings.
+    /// backups, and an admin can be unlocked with a passphrase to change settings. A household's page is an admin's
+    /// with one password for both.
     #[arg(long, value_name = "ROLE", help_heading = "Fleet page")]
-    #[arg(value_parser = keyword(["viewer", "operator", "admin", "none"]), ignore_case = true)]
+    #[arg(value_parser = keyword(["viewer", "operator", "admin", "household", "none"]), ignore_case = true)]
     web: Option<String>,
     /// Read the page's password from the first line of this file, instead of asking for it.
     #[arg(long, value_name = "FILE", help_heading = "Fleet page")]
@@ -42,6 +43,19 @@ pub struct WebArgs {
     /// The TCP port of the page; 0 picks a free one. Default: 8600.
     #[arg(long, value_name = "PORT", help_heading = "Fleet page")]
     web_port: Option<u16>,
+}
+
+impl WebArgs {
+    /// Whether they ask for a household's page.
+    pub fn is_household(&self) -> bool {
+        self.web.as_deref() == Some("household")
+    }
+
+    /// Whether a household's page may be offered. Files of secrets and lesser roles ask for something else.
+    pub fn allows_household(&self) -> bool {
+        let has_secret_file = self.web_password_file.is_some() || self.web_unlock_passphrase_file.is_some();
+        !has_secret_file && matches!(self.web.as_deref(), None | Some("admin"))
+    }
 }
 
 /// Whether the lost server's fleet page could order backups, or `None` if it had no page. A page is a person named
@@ -62,7 +76,8 @@ pub async fn ask(
     output: Output,
 ) -> Result<Option<NewService>, CliError> {
     let args = &setup.web;
-    let is_admin = args.web.as_deref() == Some("admin");
+    let role = if state.is_household && !state.has_page { Some("household") } else { args.web.as_deref() };
+    let is_admin = role == Some("admin");
     if args.web_unlock_passphrase_file.is_some() && !is_admin {
         return Err(CliError::usage("--web-unlock-passphrase-file needs --web admin"));
     }
@@ -71,7 +86,7 @@ pub async fn ask(
     let can_ask = input::can_ask(output);
     let file = args.web_password_file.as_deref();
     let former_may_order = state.rebuild.as_ref().and_then(|rebuild| rebuild.page_may_order);
-    let may_order = match (args.web.as_deref(), former_may_order) {
+    let may_order = match (role, former_may_order) {
         (Some("none"), _) => return Ok(None),
         (Some(role), _) => role != "viewer",
         (None, Some(may_order)) if file.is_some() => may_order,
@@ -79,8 +94,9 @@ pub async fn ask(
             output.status("The lost server had a fleet page. Its password was lost with it.");
             if may_order {
                 output.status(&format!(
-                    "If it could be unlocked, run {} afterwards.",
-                    command!("nuthatch setup --web admin")
+                    "If it could be unlocked, run {} afterwards, or for a household's page {}.",
+                    command!("nuthatch setup --web admin"),
+                    command!("nuthatch setup --web household")
                 ));
             }
             may_order
@@ -104,7 +120,15 @@ pub async fn ask(
     if file.is_none() && !can_ask {
         return Err(CliError::usage("the fleet page needs a password").hint("Give it with --web-password-file FILE."));
     }
-    let password = Some(until_valid(file.is_none(), async || new_password(file).map_err(rejected)).await?);
+    let password = until_valid(file.is_none(), async || new_password(file).map_err(rejected)).await?;
+    let root = || root.cloned().map_or_else(|| root_passphrase(setup, home), Ok);
+    if role == Some("household") {
+        let new = NewService::household(directory, settings, password, root()?);
+        new.check()?;
+        new.check_for_admin()?;
+        return Ok(Some(new));
+    }
+    let password = Some(password);
     let mut new = NewService {
         directory,
         settings,
@@ -117,11 +141,7 @@ pub async fn ask(
     new.check()?;
     if is_admin {
         new.check_for_admin()?;
-        let root = match root {
-            Some(root) => root.clone(),
-            None => root_passphrase(setup, home)?,
-        };
-        new.admin = Some(ask_unlock_passphrase(args, root, new.password.as_ref(), output).await?);
+        new.admin = Some(ask_unlock_passphrase(args, root()?, new.password.as_ref(), output).await?);
     }
     Ok(Some(new))
 }
@@ -193,11 +213,17 @@ pub async fn configure(new: Option<NewService>, home: &Path) -> Result<Option<Pr
     session.close(prepared).await.map(Some)
 }
 
+/// The address of this server's page, if it has one.
+pub fn url(state: &State, home: &Path) -> Option<String> {
+    Settings::load(&directory(state, home)).ok().map(|settings| settings.url.to_string())
+}
+
 /// The paragraph about the page in the final report.
-pub fn text(prepared: Option<&Prepared>, state: &State) -> String {
-    match prepared {
-        Some(prepared) => prepared.text(),
-        None => format!(
+pub fn text(prepared: Option<&Prepared>, state: &State, home: &Path) -> String {
+    match (prepared, url(state, home)) {
+        (Some(prepared), _) => prepared.text(),
+        (None, Some(url)) => format!("The fleet page is at {url}."),
+        (None, None) => format!(
             "To manage the backups in a browser, run {}.",
             command!("nuthatch web init {} --role admin", format!("https://{}", state.socket(DEFAULT_PORT)))
         ),

@@ -7,10 +7,7 @@ mod fill;
 mod plan;
 pub mod source;
 
-use std::{
-    path::{Path, PathBuf},
-    sync::Arc,
-};
+use std::path::{Path, PathBuf};
 
 use actors_operator::Candidate;
 use env::Env;
@@ -18,7 +15,7 @@ use node_admin::{
     cluster::rebuild,
     storage::copy::{NewServer, reattach},
 };
-use node_host::{DataDir, host_name, human};
+use node_host::{host_name, human};
 use node_s3::client::Address;
 use node_session::{
     command,
@@ -35,7 +32,9 @@ use protocol::{replicated::CopyRequest, wire};
 
 use self::{fill::Fill, plan::Plan, source::Source};
 use super::{
-    Args, Ready, answers, cluster, conclude, start_and,
+    Args, Ready, answers, cluster, conclude,
+    household::open_home,
+    start_and,
     state::{Stage, State},
     storage, web,
 };
@@ -98,7 +97,8 @@ pub async fn run(args: &Args, home: &Path, found: Option<Source>, output: Output
             (state, Some(plan))
         }
     };
-    let page = web::ask(args, &state, home, None, output).await?;
+    state.is_household |= args.web.is_household();
+    let page = web::ask(args, &state, home, plan.as_ref().map(|plan| &plan.passphrase), output).await?;
     if let Some(plan) = &plan {
         begin(home, &mut state, plan)?;
     }
@@ -180,11 +180,6 @@ fn names_location(args: &Args, given: &str, recorded: &str) -> Result<bool, CliE
     Ok(Path::new(recorded).starts_with(given))
 }
 
-fn open_home(path: &Path) -> Result<Home, CliError> {
-    let disk = DataDir::open(path).map_err(|error| CliError::file("use the directory", path, &error))?;
-    Ok(Home::on(Arc::new(disk)))
-}
-
 /// Refuses the root key of another cluster than the one that has been rebuilt here.
 async fn check_same_cluster(args: &Args, home: &Path, output: Output) -> Result<(), CliError> {
     let home = open_home(home)?;
@@ -231,6 +226,9 @@ fn begin(home: &Path, state: &mut State, plan: &Plan) -> Result<(), CliError> {
     let is_from_elsewhere = !operator.has_root_key();
     state.save(home)?;
     operator.put_root_key(&plan.key.encrypted)?;
+    if state.is_household {
+        operator.mark_household()?;
+    }
     // The sheet that was just used names the server's address and the primary.
     let is_sheet_current = plan.old_addresses().contains(&state.socket(state.port)) && plan.bucket.is_none();
     if is_from_elsewhere && is_sheet_current {

@@ -13,7 +13,7 @@ use actors_operator::{Remains, Without};
 use control::network::addresses;
 use env::Env;
 use node_admin::cluster::rebuild;
-use node_host::{host_name, human, os};
+use node_host::{host_name, human, os, passphrase::Passphrase};
 use node_s3::client::{Address, S3Storages};
 use node_session::{
     command,
@@ -43,6 +43,8 @@ const TYPED: &str = "type it";
 pub struct Plan {
     pub source: Source,
     pub key: RootCopy,
+    /// The passphrase of that key, which a page with an admin key needs again.
+    pub passphrase: Passphrase,
     pub remains: Remains,
     /// The source's objects with their lengths, if they go to a new primary.
     pub objects: Option<Vec<(String, u64)>>,
@@ -63,10 +65,10 @@ impl Plan {
             Some(source) => source,
             None => Box::pin(open_source(args, earlier.as_ref(), output)).await?,
         };
-        let key = unlock(args, &Home::of(env), output).await?;
+        let (key, passphrase) = unlock(args, &Home::of(env), output).await?;
         output.status(&format!("Reading the cluster in {}.", source.address));
         let remains = Box::pin(read(args, env, &source, &key)).await?;
-        let mut plan = Self { source, key, remains, objects: None, bucket: None };
+        let mut plan = Self { source, key, passphrase, remains, objects: None, bucket: None };
 
         let repository = plan.remains.lost_storage()?.repository.to_string();
         if earlier.as_ref().is_some_and(|earlier| earlier.repository != repository) {
@@ -338,14 +340,14 @@ pub async fn encrypted_key(args: &Args, home: &Home, output: Output) -> Result<E
 }
 
 /// Decrypts the root key. A mistyped passphrase is asked again, because the key may have been typed too.
-async fn unlock(args: &Args, home: &Home, output: Output) -> Result<RootCopy, CliError> {
+async fn unlock(args: &Args, home: &Home, output: Output) -> Result<(RootCopy, Passphrase), CliError> {
     let encrypted = encrypted_key(args, home, output).await?;
     until_valid(args.is_guided(output), async || {
         let passphrase = args.root.passphrase().map_err(Rejected::Fatal)?;
         let opened = RootCopy::of(home, encrypted.clone(), &passphrase, &[]);
-        opened.map_err(
-            |error| if error.code == ErrorCode::Denied { Rejected::Answer(error) } else { Rejected::Fatal(error) },
-        )
+        opened.map(|key| (key, passphrase)).map_err(|error| {
+            if error.code == ErrorCode::Denied { Rejected::Answer(error) } else { Rejected::Fatal(error) }
+        })
     })
     .await
 }
