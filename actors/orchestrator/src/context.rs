@@ -8,12 +8,12 @@ use std::{
 };
 
 use actors_net::{Connections, Meter, Peers, identity::Identity, shared::Shared};
-use control::{Ledger, Standing, health::issues, retention::SignedDates};
+use control::{Ledger, Standing, health::issues};
 use env::Env;
 use protocol::{
     crypto::sign::Signed,
     failure::Failure,
-    ids::{ClientId, DomainId, Hash, NodeId, PublicKey, RepositoryId},
+    ids::{ClientId, DomainId, Hash, NodeId, PublicKey, RepositoryId, SnapshotId},
     record::SignedRecord,
     replicated::{HealthIssue, cluster_version::ClusterVersions},
     time::UnixMillis,
@@ -94,8 +94,8 @@ pub struct Context {
     pub rebuilds: bool,
     /// Held while index segments are written and published, so that the publisher and a prune run take turns.
     pub publishing: Arc<tokio::sync::Mutex<()>>,
-    /// A cache of the dates in commit objects whose signatures this node has verified.
-    pub signed_dates: Shared<BTreeMap<ClientId, SignedDates>>,
+    /// A cache of the facts for retention in commit objects whose signatures this node has verified.
+    pub signed_facts: Shared<BTreeMap<ClientId, BTreeMap<SnapshotId, crate::retention::SignedFacts>>>,
     /// The confirmed finding of this node's integrity check of retention and pruning.
     pub integrity_issue: Shared<Option<HealthIssue>>,
 }

@@ -1,6 +1,10 @@
 //! Applies the retention policy to one client: reads the dates that it signed, and proposes the marks that follow.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use control::retention::{History, SignedDates};
 use env::store::StoreError;
@@ -12,6 +16,7 @@ use protocol::{
     limits,
     names::ObjectPrefix,
     replicated::{Command, SnapshotRecord},
+    time::UnixMillis,
 };
 
 use super::{
@@ -96,16 +101,52 @@ pub async fn signed_dates(
     snapshots: Vec<SnapshotRecord>,
     reads: &Reads,
 ) -> Result<SignedDates, Failure> {
-    forget_dropped_dates(context, client);
-    let mut dates = SignedDates::new();
+    let facts = signed_facts(context, client, snapshots, reads).await?;
+    Ok(facts.into_iter().map(|(id, facts)| (id, facts.taken_at)).collect())
+}
+
+/// The complete imports that wait for acceptance, and whose originals were pinned.
+pub async fn pin_requests(
+    context: &Context,
+    history: &History,
+    reads: &Reads,
+) -> Result<BTreeSet<SnapshotId>, Failure> {
+    let accepted = context.records.set().read().accepted_imports(&history.client);
+    let mut waiting = Vec::new();
+    for (snapshot, _) in history.judged() {
+        if snapshot.imported().is_some() && snapshot.commit.complete && Some(snapshot.commit.lease) > accepted {
+            waiting.push(snapshot.clone());
+        }
+    }
+    let facts = signed_facts(context, &history.client, waiting, reads).await?;
+    Ok(facts.into_iter().filter(|(_, facts)| facts.requests_pin).map(|(id, _)| id).collect())
+}
+
+/// The statements in a commit object that retention needs.
+#[derive(Debug, Clone, Copy)]
+pub struct SignedFacts {
+    taken_at: UnixMillis,
+    requests_pin: bool,
+}
+
+/// The facts of these snapshots of one client, from the cache or the storage. A lost or damaged commit has none.
+#[env::boxed]
+async fn signed_facts(
+    context: &Context,
+    client: &ClientId,
+    snapshots: Vec<SnapshotRecord>,
+    reads: &Reads,
+) -> Result<BTreeMap<SnapshotId, SignedFacts>, Failure> {
+    forget_dropped_facts(context, client);
+    let mut found = BTreeMap::new();
     let mut unread = Vec::new();
     // A replacement is dated by the commit of its original, so the cache goes by commits.
     let commit_id = |snapshot: &SnapshotRecord| SnapshotId(snapshot.commit.object.hash.0);
     for snapshot in snapshots {
         let cached =
-            context.signed_dates.read().get(client).and_then(|dates| dates.get(&commit_id(&snapshot))).copied();
+            context.signed_facts.read().get(client).and_then(|known| known.get(&commit_id(&snapshot))).copied();
         match cached {
-            Some(at) => _ = dates.insert(snapshot.id, at),
+            Some(facts) => _ = found.insert(snapshot.id, facts),
             None => unread.push(snapshot),
         }
     }
@@ -113,21 +154,22 @@ pub async fn signed_dates(
         stream::iter(unread).map(|snapshot| async move { (read_commit(context, &snapshot, reads).await, snapshot) });
     let mut commits = commits.buffer_unordered(READS_IN_FLIGHT);
     while let Some((commit, snapshot)) = commits.next().await {
-        let Some(at) = commit?.map(|body| body.taken_at()) else { continue };
-        dates.insert(snapshot.id, at);
-        context.signed_dates.write(|cache| cache.entry(*client).or_default().insert(commit_id(&snapshot), at));
+        let Some(body) = commit? else { continue };
+        let facts = SignedFacts { taken_at: body.taken_at(), requests_pin: body.requests_pin() };
+        found.insert(snapshot.id, facts);
+        context.signed_facts.write(|cache| cache.entry(*client).or_default().insert(commit_id(&snapshot), facts));
     }
-    Ok(dates)
+    Ok(found)
 }
 
-/// Drops the cached dates of records that have left the ledger. A date takes less memory than its record, so the cache
+/// Drops the cached facts of records that have left the ledger. They take less memory than their record, so the cache
 /// needs no other limit.
-fn forget_dropped_dates(context: &Context, client: &ClientId) {
+fn forget_dropped_facts(context: &Context, client: &ClientId) {
     let recorded: BTreeSet<SnapshotId> =
         context.log.ledger().read().history(client).into_iter().map(|snapshot| snapshot.id).collect();
-    context.signed_dates.write(|cache| {
-        if let Some(dates) = cache.get_mut(client) {
-            dates.retain(|id, _| recorded.contains(id));
+    context.signed_facts.write(|cache| {
+        if let Some(known) = cache.get_mut(client) {
+            known.retain(|id, _| recorded.contains(id));
         }
     });
 }

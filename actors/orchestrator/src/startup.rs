@@ -141,7 +141,7 @@ impl State {
             // A new cluster starts with keyset 1, so a later founding keyset means a rebuild.
             rebuilds: keyset.version().keyset > 1 && founding.is_some(),
             publishing: Arc::default(),
-            signed_dates: Shared::new(BTreeMap::new()),
+            signed_facts: Shared::new(BTreeMap::new()),
             integrity_issue: Shared::new(None),
         };
         // Only attestation and retention get it, because every other reader must notice a loss at once.

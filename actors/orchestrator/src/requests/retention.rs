@@ -1,6 +1,9 @@
 //! Handlers for calls about retention, pruning and usage.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use control::{policy::Selection, retention};
 use protocol::{
@@ -15,7 +18,7 @@ use crate::{
     prune::check_deletion,
     reads::Reads,
     requests::{Caller, await_cluster_version, propose_when_supported},
-    retention::{judged_dates, measured_history},
+    retention::{judged_dates, measured_history, pin_requests},
 };
 
 /// Separated machines that one review names.
@@ -35,11 +38,15 @@ pub async fn replica_review(context: &Context, call: wire::ReviewSnapshots) -> R
     let mut rules = Vec::new();
     let mut hold = None;
     let mut reasons = BTreeMap::new();
+    let mut requested_pins = BTreeSet::new();
     if let Some(overrides) = &call.retention {
         context.serve_committed().await?;
         let reads = Reads::unshared(&context.env);
         let history = measured_history(context, &call.client, overrides, MEASURE_TIMEOUT, &reads).await?;
         reasons = history.reasons(&judged_dates(context, &history, &reads).await?);
+        if overrides.iter().any(|(name, _)| name == retention::ACCEPT_IMPORTS) {
+            requested_pins = pin_requests(context, &history, &reads).await?;
+        }
         rules = history.keep.texts();
         hold = history.pause;
     }
@@ -49,6 +56,9 @@ pub async fn replica_review(context: &Context, call: wire::ReviewSnapshots) -> R
     let reviewed = |snapshot: &SnapshotRecord| {
         let mut record = SnapshotRecord { at: ledger.corrected(snapshot.at), ..snapshot.clone() };
         record.commit.segments.clear();
+        if requested_pins.contains(&snapshot.id) {
+            record.more.set(SnapshotRecord::PIN_REQUESTED, &());
+        }
         let keep = reasons.get(&snapshot.id).map(|reasons| reasons.iter().map(ToString::to_string).collect());
         wire::ReviewedSnapshot { record, disposition: ledger.disposition_of(snapshot), keep }
     };

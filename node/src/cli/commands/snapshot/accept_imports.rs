@@ -3,13 +3,20 @@
 use control::retention::{ACCEPT_IMPORTS, Reason};
 use node_host::human;
 use node_session::{command, error::CliError, session::OperatorSession};
-use protocol::{ids::ClientId, wire::SnapshotReview};
+use protocol::{
+    ids::{ClientId, SnapshotId},
+    replicated::{DispositionAction, SnapshotRecord},
+    wire::SnapshotReview,
+};
+
+/// The reason that the preview gives for an import which the acceptance pins.
+const PINNED_BEFORE: &str = "pinned in the old program";
 
 /// The options that accept imported snapshots.
 #[derive(Debug, clap::Args)]
 pub struct AcceptArgs {
     /// Preview retention for the imported snapshots too, by their original times. They never expire until this is
-    /// confirmed with --yes, and later imports have to be accepted again.
+    /// confirmed with --yes, and later imports have to be accepted again. Those that Kopia had pinned are then pinned.
     #[arg(long, group = "decision")]
     pub accept_imports: bool,
     /// Apply --accept-imports. Only an admin may. Expired snapshots can be undeleted for seven days.
@@ -44,12 +51,33 @@ impl AcceptArgs {
             return Ok((current, format!("This command changed nothing.\n{next}")));
         }
         overrides.push((ACCEPT_IMPORTS.into(), "true".into()));
-        let preview = session.operator.review_snapshots(client, Some(overrides)).await?;
+        let mut preview = session.operator.review_snapshots(client, Some(overrides)).await?;
+        let pins = keep_requested_pins(&mut preview);
+        let pinned = if pins.is_empty() { String::new() } else { format!(", with a pin on {} of them", pins.len()) };
         if !self.yes {
-            let next = format!("To let retention apply to {imports}, run: {}", command.words("--yes").line());
+            let next = format!("To let retention apply to {imports}{pinned}, run: {}", command.words("--yes").line());
             return Ok((preview, format!("This command changed nothing.\n{next}")));
         }
+
+        // An owner may pin too, and must not be left with half of an acceptance.
+        session.require_admin("accept imports").await?;
+        // The pins come first, because the acceptance lets snapshots expire at once.
+        if !pins.is_empty() {
+            session.operator.change_dispositions((client, &preview), DispositionAction::Pin, &pins).await?;
+        }
         session.operator.accept_imports(client, through).await?;
-        Ok((preview, format!("It now applies to {imports} as well.")))
+        Ok((preview, format!("It now applies to {imports} as well{pinned}.")))
     }
+}
+
+/// Shows the imports whose originals were pinned as kept, and returns them.
+fn keep_requested_pins(preview: &mut SnapshotReview) -> Vec<SnapshotId> {
+    let mut pins = Vec::new();
+    for snapshot in &mut preview.snapshots.items {
+        if snapshot.record.more.get(SnapshotRecord::PIN_REQUESTED).is_some() && snapshot.disposition.is_none() {
+            snapshot.keep.get_or_insert_default().insert(0, PINNED_BEFORE.into());
+            pins.push(snapshot.record.id);
+        }
+    }
+    pins
 }
