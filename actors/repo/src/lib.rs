@@ -42,7 +42,7 @@ mod window;
 pub use backup::{
     BackupJob, BuiltIn, Checkpoint, DryRunEntry, DryRunListener, DryRunOutcome, EntrySource, ImportEntry, ImportKind,
     ImportMetadata, ImportOrigin, Journal, NoJournal, Outcome, PausedCount, ProtectedDirs, Rules, Shortfall, Skeleton,
-    SnapshotFiles, SnapshotPlan, StoredPack, Stream, Transfer, UploadMeter, backup, count, dry_run,
+    SnapshotFiles, SnapshotPlan, StoredPack, Stream, Transfer, UploadMeter, backup, count, dry_run, from_kopia_pattern,
     is_unnamed_snapshot,
 };
 pub use chunker::Cutter;

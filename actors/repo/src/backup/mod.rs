@@ -85,6 +85,7 @@ pub use self::{
     import::{EntrySource, ImportEntry, ImportKind, ImportMetadata, ImportOrigin},
     journal::{Journal, NoJournal, StoredPack},
     protected::ProtectedDirs,
+    rule_files::from_kopia_pattern,
     rules::Rules,
     scan::{DryRunEntry, DryRunListener, DryRunOutcome, dry_run},
     shortfall::Shortfall,

@@ -17,6 +17,8 @@ use crate::paths;
 
 /// The name of a file whose lines are patterns for the directory that it is in.
 const IGNORE_FILE: &str = ".nuthatchignore";
+/// The name of Kopia's ignore files, whose patterns are read as Kopia reads them.
+const KOPIA_IGNORE_FILE: &str = ".kopiaignore";
 /// A file of this name marks a cache if it starts with the signature (Cache Directory Tagging Specification).
 pub const CACHE_TAG: &str = "CACHEDIR.TAG";
 const CACHE_SIGNATURE: &[u8] = b"Signature: 8a477f597d28d172789f06886806bc55";
@@ -62,7 +64,15 @@ impl IgnoreFile {
         if !is_trusted(&file.metadata()?, || file.xattrs(), directory, metadata) {
             return Err(io::Error::other(UNTRUSTED));
         }
-        Self::parse(path, name, &head(&mut *file, limits::EXCLUDES_BYTES_MAX + 1)?, ignores_case)
+        let bytes = head(&mut *file, limits::EXCLUDES_BYTES_MAX + 1)?;
+        Self::parse(path, name, &Self::translated(name, &bytes).unwrap_or(bytes), ignores_case)
+    }
+
+    /// The content of one of Kopia's ignore files in our syntax, if that differs.
+    pub fn translated(name: &OsStr, bytes: &[u8]) -> Option<Vec<u8>> {
+        let text = std::str::from_utf8(bytes).ok().filter(|_| name == KOPIA_IGNORE_FILE)?;
+        let lines: Vec<String> = text.split('\n').map(|line| from_kopia_pattern(line.trim_start())).collect();
+        Some(lines.join("\n").into_bytes()).filter(|translated| translated != bytes)
     }
 
     /// Parses the content of an ignore file of the directory at `path`. Also returns a message for each unusable line.
@@ -113,6 +123,25 @@ impl IgnoreFile {
     pub fn warning(&self, finding: &Finding) -> String {
         format!("{}: {finding}", self.path().display())
     }
+}
+
+/// Escapes the characters that have no meaning in Kopia's patterns: braces, and `^` at the start of a class.
+pub fn from_kopia_pattern(pattern: &str) -> String {
+    let mut escaped = String::new();
+    let mut follows_backslash = false;
+    let mut is_in_class = false;
+    for character in pattern.chars() {
+        match character {
+            _ if follows_backslash => {}
+            '[' | ']' => is_in_class = character == '[',
+            '{' | '}' if !is_in_class => escaped.push('\\'),
+            '^' if is_in_class && escaped.ends_with('[') => escaped.push('\\'),
+            _ => {}
+        }
+        follows_backslash = character == '\\' && !follows_backslash;
+        escaped.push(character);
+    }
+    escaped
 }
 
 /// A lone CR ends a line only in a file whose lines do not end with LF. Elsewhere it is data, as in the usual pattern
@@ -204,6 +233,18 @@ mod tests {
             let texts: Vec<&str> = file.patterns.list().iter().map(|pattern| &*pattern.text).collect();
             assert_eq!(texts, expected, "{text:?}");
         }
+    }
+
+    #[test]
+    fn kopiaignore_excludes_no_more_than_in_kopia() {
+        let text = b"*.{a,b}\n*.log\n  !keep.log\n[^x]y\n";
+        assert_eq!(IgnoreFile::translated(IGNORE_FILE.as_ref(), text), None);
+        let name = KOPIA_IGNORE_FILE.as_ref();
+        let (file, _) =
+            IgnoreFile::parse(Path::new("/"), name, &IgnoreFile::translated(name, text).unwrap(), false).unwrap();
+        let excludes = |path: &&str| file.decide(Path::new(path), &|| false).is_some_and(|pattern| !pattern.is_negated);
+        let paths = ["/f.a", "/f.{a,b}", "/f.log", "/keep.log", "/xy", "/zy"];
+        assert_eq!(Vec::from_iter(paths.into_iter().filter(excludes)), ["/f.{a,b}", "/f.log", "/xy"]);
     }
 
     #[test]

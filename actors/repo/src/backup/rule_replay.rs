@@ -41,6 +41,10 @@ impl IgnoreFiles {
             return Err(io::ErrorKind::FileTooLarge.into());
         }
         self.files.push(Arc::new(IgnoreFile::parse(path, name, bytes, self.ignores_case)?.0));
+        // Releases before 0.7.0 read Kopia's ignore files in our syntax, so both readings count.
+        if let Some(translated) = IgnoreFile::translated(name, bytes) {
+            self.files.push(Arc::new(IgnoreFile::parse(path, name, &translated, self.ignores_case)?.0));
+        }
         Ok(())
     }
 

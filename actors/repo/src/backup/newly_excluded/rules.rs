@@ -165,7 +165,9 @@ impl NewRules {
         let Some(bytes) = unless_damaged(reader.read_at(0, limits::EXCLUDES_BYTES_MAX + 1).await)? else {
             return Ok(None);
         };
-        Ok(IgnoreFile::parse(path, name, &bytes, self.new.rules().ignores_case).ok().map(|(file, _)| file))
+        let translated = IgnoreFile::translated(name, &bytes);
+        let bytes = translated.as_deref().unwrap_or(&bytes[..]);
+        Ok(IgnoreFile::parse(path, name, bytes, self.new.rules().ignores_case).ok().map(|(file, _)| file))
     }
 }
 
