@@ -75,7 +75,8 @@ impl<I: Iterator<Item = (String, Vec<u8>)> + Send> EntrySource for Entries<I> {
 }
 
 fn import() -> Stream {
-    let origin = ImportOrigin { taken_at: UnixMillis(1000), name: "a test".into(), series: "test".into() };
+    let origin =
+        ImportOrigin { taken_at: UnixMillis(1000), name: "a test".into(), series: "test".into(), is_pinned: false };
     Stream::import(origin, Box::new(Entries(imported_files(), Cursor::default())))
 }
 

@@ -466,6 +466,7 @@ impl WriterState {
         .with_file_counts(import.is_none().then_some(file_counts))
         .with_counts_across_rotations(import.is_none() && keys.domain.generation > 0)
         .with_excluded(excluded.as_ref())
+        .with_pin_request(import.is_some_and(|import| import.origin.is_pinned))
         .with_imported(import.map(|import| import.origin.taken_at));
 
         let bytes = Bytes::from(CommitObject::seal(&body, keys.signer()?));

@@ -185,5 +185,6 @@ fn commit_body(
     Ok(body
         .with_coverage(&replacement.original.coverage())
         .with_stored_key(keys.stored_key.as_ref())
+        .with_pin_request(replacement.original.requests_pin())
         .with_imported(Some(replacement.taken_at)))
 }

@@ -38,6 +38,12 @@ pub struct Archive {
     count: u64,
     /// For an export, the number of entries that its program has listed.
     listed: Option<u64>,
+    /// Finds in a name the reason why an export may have fewer entries than were listed.
+    find_excuse: fn(&[u8]) -> Option<&'static str>,
+    /// The first such reason.
+    excuse: Option<&'static str>,
+    /// Whether the file error for missing entries, which comes last, has been returned.
+    has_ended: bool,
 }
 
 impl Archive {
@@ -50,6 +56,9 @@ impl Archive {
             queued: Vec::new(),
             count: 0,
             listed: None,
+            find_excuse: |_| None,
+            excuse: None,
+            has_ended: false,
         }
     }
 
@@ -57,6 +66,23 @@ impl Archive {
     /// exit with 0 although it has stopped early, as restic up to 0.18 does at a directory that it cannot load.
     pub fn export(input: impl Read + Send + 'static, listed: u64) -> Self {
         Self { listed: Some(listed), ..Self::new(input) }
+    }
+
+    /// Lets an export lack entries if one of its names explains that. The loss is then a file error.
+    pub fn excusing(self, find_excuse: fn(&[u8]) -> Option<&'static str>) -> Self {
+        Self { find_excuse, ..self }
+    }
+
+    /// Compares the entries of an export that has ended with its list.
+    fn missing_entries(&mut self) -> io::Result<Option<ImportEntry>> {
+        let count = self.count;
+        let Some(listed) = self.listed.filter(|listed| count < *listed) else { return Ok(None) };
+        let Some(excuse) = self.excuse else {
+            let message = format!("the export ends after {count} of {listed} entries (check the old repository)");
+            return Err(io::Error::other(message));
+        };
+        self.has_ended = true;
+        Ok(Some(problem(PathBuf::new(), format!("{excuse}, and lost {} of the entries below it", listed - count))))
     }
 
     /// Returns these entries, which have no content, before those of the archive.
@@ -74,10 +100,6 @@ impl Archive {
                 return match (is_extended, self.listed) {
                     (true, _) => Err(damaged("it ends with an extended header that has no entry")),
                     (false, None) if self.count == 0 => Err(io::Error::other("the archive has no entries")),
-                    (false, Some(listed)) if self.count < listed => Err(io::Error::other(format!(
-                        "the export ends after {} of {listed} entries (check the old repository)",
-                        self.count
-                    ))),
                     (false, _) => Ok(None),
                 };
             };
@@ -138,7 +160,10 @@ impl EntrySource for Archive {
         if let Some(entry) = self.queued.pop() {
             return Ok(Some(entry));
         }
-        let Some((header, records)) = self.next_header()? else { return Ok(None) };
+        if self.has_ended {
+            return Ok(None);
+        }
+        let Some((header, records)) = self.next_header()? else { return self.missing_entries() };
         let name = records.get("GNU.sparse.name").or(records.get("path"));
         let name = name.map_or_else(|| header.path_bytes().into_owned(), <[u8]>::to_vec);
         let path = PathBuf::from(OsString::from_vec(name.clone()));
@@ -147,6 +172,7 @@ impl EntrySource for Archive {
         let mut problems = Vec::new();
         let metadata = attributes::metadata(&header, &records, &mut self.owners, &mut problems).map_err(in_entry)?;
         self.count += 1;
+        self.excuse = self.excuse.or_else(|| (self.find_excuse)(&name));
         self.queued.push(ImportEntry { path: path.clone(), kind, metadata });
         self.queued.extend(problems.into_iter().map(|reason| problem(path.clone(), reason)));
         Ok(self.queued.pop())

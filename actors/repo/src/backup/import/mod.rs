@@ -137,6 +137,8 @@ pub struct ImportOrigin {
     pub name: String,
     /// Imports with the same value here, the same host and the same sources form a series. No backup shares it.
     pub series: String,
+    /// Whether the original is pinned. The commit then asks for a pin, which an admin grants by accepting the import.
+    pub is_pinned: bool,
 }
 
 /// Separates the writing program from the origin's name in a manifest's `program`.

@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeSet,
     ffi::{OsStr, OsString},
+    fs,
     io::{self, BufRead},
     os::unix::ffi::OsStrExt as _,
     path::{Path, PathBuf},
@@ -19,6 +20,7 @@ use node_session::{
 };
 use repo::EntrySource;
 use serde::Deserialize;
+use tempfile::TempDir;
 
 use super::{
     history,
@@ -60,7 +62,39 @@ pub struct Args {
 
 /// Runs `import borg`.
 pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
-    history::run(&args, &args.history, output).await
+    let scratch = program::scratch_directory()?;
+    // Borg rewrites its security directory on every access. With a copy, it still notices a replaced repository.
+    if let Some(security) = security_directory().filter(|security| security.is_dir()) {
+        copy_security_records(&security, &scratch.path().join("security"))
+            .map_err(|error| CliError::file("copy", &security, &error))?;
+    }
+    history::run(&Borg { args: &args, scratch }, &args.history, output).await
+}
+
+/// The directory in which Borg remembers the repositories that it has seen.
+fn security_directory() -> Option<PathBuf> {
+    let below = |variable: &str, path: &str| Some(PathBuf::from(std::env::var_os(variable)?).join(path));
+    below("BORG_SECURITY_DIR", "")
+        .or_else(|| below("BORG_CONFIG_DIR", "security"))
+        .or_else(|| below("BORG_BASE_DIR", ".config/borg/security"))
+        .or_else(|| below("XDG_CONFIG_HOME", "borg/security"))
+        .or_else(|| Some(std::env::home_dir()?.join(".config/borg/security")))
+}
+
+/// Copies a security directory, which has a few small files for each repository.
+fn copy_security_records(from: &Path, to: &Path) -> io::Result<()> {
+    fs::create_dir(to)?;
+    for entry in fs::read_dir(from)? {
+        let entry = entry?;
+        let copy = to.join(entry.file_name());
+        let kind = entry.file_type()?;
+        if kind.is_dir() {
+            copy_security_records(&entry.path(), &copy)?;
+        } else if kind.is_file() {
+            fs::copy(entry.path(), copy)?;
+        }
+    }
+    Ok(())
 }
 
 /// The output of `borg list --json`.
@@ -78,12 +112,19 @@ struct Listed {
     comment: String,
 }
 
-impl Args {
+struct Borg<'a> {
+    args: &'a Args,
+    scratch: TempDir,
+}
+
+impl Borg<'_> {
     fn borg(&self, words: &[&str]) -> Command {
-        let mut command = self.program.command("borg");
-        if let Some(repo) = &self.repo {
+        let mut command = self.args.program.command("borg");
+        if let Some(repo) = &self.args.repo {
             command.env("BORG_REPO", repo);
         }
+        command.env("BORG_SECURITY_DIR", self.scratch.path().join("security"));
+        command.env("BORG_CACHE_DIR", self.scratch.path().join("cache"));
         // Borg prints local times without their offset.
         command.env("TZ", "UTC").arg("--bypass-lock").args(words);
         command
@@ -91,7 +132,7 @@ impl Args {
 }
 
 #[async_trait(?Send)]
-impl History for Args {
+impl History for Borg<'_> {
     fn program(&self) -> &'static str {
         "borg"
     }

@@ -24,6 +24,7 @@ use node_session::{
 use protocol::time::FileTime;
 use repo::{EntrySource, ImportEntry, ImportKind, ImportMetadata};
 use serde::Deserialize;
+use tempfile::TempDir;
 
 use super::{
     history,
@@ -40,13 +41,12 @@ use super::{
 ///
 /// Kopia uses the password that it saved when it connected, or KOPIA_PASSWORD.
 ///
-/// Kopia's export rounds times to seconds. Pins become tags, and do not keep a snapshot from expiring.
+/// Kopia's export rounds times to seconds. A pinned snapshot is pinned again when an admin accepts the import.
 ///
 /// Files that Kopia could not back up become file errors. They, or a snapshot that Kopia cannot read, make the exit
 /// code 3.
 ///
-/// This command was written from Kopia's source code and has not been tested with a real Kopia. Compare a restore with
-/// Kopia's own before you delete the old repository.
+/// A repository server shows each user only their own snapshots, so run the command with each user's configuration.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<Report>("\
 Examples:
@@ -62,8 +62,17 @@ pub struct Args {
 
 /// Runs `import kopia`.
 pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
-    let kopia = Kopia { program: &args.program, roots: RefCell::default(), lost: RefCell::default() };
+    let scratch = program::scratch_directory()?;
+    let kopia =
+        Kopia { args: &args, scratch, roots: RefCell::default(), lost: RefCell::default(), users: RefCell::default() };
     let exit = history::run(&kopia, &args.history, output).await;
+    if let [user] = &Vec::from_iter(kopia.users.take())[..] {
+        output.note(&format!(
+            "Kopia lists only the snapshots of {}. A repository server hides those of other users: import them with \
+             `-- --config-file FILE` and their configuration.",
+            safe(user)
+        ));
+    }
     history::warn_of_lost(exit, &kopia.lost.take(), output)
 }
 
@@ -90,7 +99,13 @@ struct Listed {
     pins: Option<Vec<String>>,
 }
 
-#[derive(Deserialize)]
+impl Listed {
+    fn is_complete(&self) -> bool {
+        self.incomplete.as_deref().is_none_or(str::is_empty)
+    }
+}
+
+#[derive(Deserialize, PartialEq, Eq, PartialOrd, Ord)]
 struct Source {
     host: String,
     #[serde(default, rename = "userName")]
@@ -167,16 +182,21 @@ impl Root {
 }
 
 struct Kopia<'a> {
-    program: &'a ProgramArgs,
+    args: &'a Args,
+    scratch: TempDir,
     /// The roots from the list, by snapshot id.
     roots: RefCell<BTreeMap<String, Root>>,
     /// One message for each snapshot that the list has left out.
     lost: RefCell<Vec<String>>,
+    /// Each `USER@HOST` in the list.
+    users: RefCell<BTreeSet<String>>,
 }
 
 impl Kopia<'_> {
     fn kopia(&self, words: &[&str]) -> Command {
-        let mut command = self.program.command("kopia");
+        let mut command = self.args.program.command("kopia");
+        command.env("KOPIA_CACHE_DIRECTORY", self.scratch.path().join("cache"));
+        command.env("KOPIA_LOG_DIR", self.scratch.path().join("logs"));
         // By default Kopia uploads its logs to the repository, and may start maintenance after a command. Older
         // versions know the first variable by the second name.
         command.env("KOPIA_DISABLE_REPOSITORY_LOG", "true").env("KOPIA_DISABLE_INTERNAL_LOG", "true");
@@ -184,6 +204,21 @@ impl Kopia<'_> {
         // It would print a password prompt to standard output, where nobody sees it.
         command.stdin(Stdio::null());
         command
+    }
+
+    /// Describes the snapshots that the list lacks, and the wanted sources that have only checkpoints.
+    fn unimportable(&self, manifests: &[Manifest], listed: &[Listed]) -> Vec<String> {
+        let ids: BTreeSet<&String> = listed.iter().map(|it| &it.id).collect();
+        let unlisted = manifests.iter().filter(|it| !ids.contains(&it.id));
+        let mut reasons: Vec<String> = unlisted.map(|it| format!("Kopia cannot read {}", safe(&it.id))).collect();
+
+        let mut known: BTreeSet<&Source> = listed.iter().filter(|it| it.is_complete()).map(|it| &it.source).collect();
+        for Listed { source, .. } in listed {
+            if self.args.history.wants_all_of(&source.host) && known.insert(source) {
+                reasons.push(format!("Kopia has never completed a backup of {}", safe(&source.path)));
+            }
+        }
+        reasons
     }
 }
 
@@ -194,7 +229,7 @@ impl History for Kopia<'_> {
     }
 
     fn losses(&self) -> Option<&'static str> {
-        Some("Kopia's export rounds times to seconds. Pins become tags, and do not keep a snapshot from expiring.")
+        Some("Kopia's export rounds times to seconds.")
     }
 
     async fn list(&self, env: &Env) -> Result<Vec<OldSnapshot>, CliError> {
@@ -202,22 +237,22 @@ impl History for Kopia<'_> {
         let manifests = self.kopia(&["manifest", "list", "--filter=type:snapshot", "--json"]);
         let manifests: Vec<Manifest> = program::list(env, manifests).await?;
         let listed: Vec<Listed> = program::list(env, self.kopia(&["snapshot", "list", "--all", "--json"])).await?;
-        let ids: BTreeSet<&String> = listed.iter().map(|it| &it.id).collect();
-        let lost = manifests.iter().filter(|it| !ids.contains(&it.id));
-        *self.lost.borrow_mut() = lost.map(|it| format!("Kopia cannot read {}", safe(&it.id))).collect();
+        *self.lost.borrow_mut() = self.unimportable(&manifests, &listed);
+        *self.users.borrow_mut() = listed.iter().map(|it| format!("{}@{}", it.source.user, it.source.host)).collect();
         let mut snapshots = Vec::new();
-        for it in listed.into_iter().filter(|it| it.incomplete.as_deref().is_none_or(str::is_empty)) {
+        for it in listed.into_iter().filter(Listed::is_complete) {
             let tag = |(key, value): (String, String)| format!("{}:{value}", key.strip_prefix("tag:").unwrap_or(&key));
-            let pins = it.pins.into_iter().flatten().map(|pin| format!("pin:{pin}"));
             self.roots.borrow_mut().extend(it.root_entry.map(|root| (it.id.clone(), root)));
             snapshots.push(OldSnapshot {
-                name: it.id.chars().take(8).collect(),
+                // `kopia restore` accepts no prefix of an id.
+                name: it.id.clone(),
                 id: it.id,
                 taken_at: program::time(&it.start_time)?,
                 host: it.source.host,
                 sources: vec![program::source(&it.source.path)],
                 series: it.source.user,
-                tags: it.tags.into_iter().flatten().map(tag).chain(pins).collect(),
+                tags: it.tags.into_iter().flatten().map(tag).collect(),
+                pins: it.pins.unwrap_or_default(),
                 description: it.description,
                 bytes: it.stats.and_then(|stats| stats.total_size),
             });
@@ -229,11 +264,18 @@ impl History for Kopia<'_> {
         let restore = self.kopia(&["restore", "--mode=tar", &snapshot.id, "/dev/stdout"]);
         let root = self.roots.borrow_mut().remove(&snapshot.id).unwrap_or_default();
         let listed = root.summ.files + root.summ.symlinks + root.summ.dirs.saturating_sub(1);
-        let archive = Archive::export(program::export(env, restore).await?, listed);
+        let archive = Archive::export(program::export(env, restore).await?, listed).excusing(merged_names);
         let archive = archive.starting_with(root.entry().into_iter().chain(root.summ.problems()).collect());
         let source = snapshot.sources.first().cloned().unwrap_or_default();
         Ok(Box::new(Export { archive, source, stub: None }))
     }
+}
+
+/// Kopia stores each byte of a name that is not UTF-8 as U+FFFD. It keeps one of the entries that then have the same
+/// name, while its totals count all of them.
+fn merged_names(name: &[u8]) -> Option<&'static str> {
+    let is_changed = String::from_utf8_lossy(name).contains(char::REPLACEMENT_CHARACTER);
+    is_changed.then_some("Kopia has merged names that are not UTF-8")
 }
 
 /// Kopia's tar output, with absolute paths and Unix modes.

@@ -118,6 +118,7 @@ fn describe(Snapshot { id, is_complete, manifest, .. }: &Snapshot) -> OldSnapsho
         // An imported part counts as complete, so retention could keep it in place of that day's whole backup.
         series: if *is_complete { String::new() } else { PARTIAL.into() },
         tags,
+        pins: Vec::new(),
         description: manifest.description.clone(),
         bytes: Some(manifest.bytes),
     }

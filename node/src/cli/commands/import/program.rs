@@ -2,11 +2,14 @@
 //!
 //! The program inherits the environment and standard error, so its own settings, password prompts and messages work.
 //!
-//! Invariant: its output ends well only if it exits with 0.
+//! Invariant: its output ends well only if it exits with 0, and its caches and logs go to a temporary directory. Root
+//! often imports with a user's settings, and files of root's in that user's cache would break the old program.
 
 use std::{
     ffi::OsString,
+    fs::Permissions,
     io::{self, BufRead as _, BufReader, Read},
+    os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
     process::{Child, ChildStdout, Command, Stdio},
 };
@@ -17,6 +20,7 @@ use node_host::text::safe_path;
 use node_session::error::CliError;
 use protocol::time::UnixMillis;
 use serde::de::DeserializeOwned;
+use tempfile::TempDir;
 
 /// The longest list of snapshots that is read. It is enough for about a million.
 const LIST_BYTES_MAX: u64 = 1 << 30;
@@ -39,6 +43,17 @@ impl ProgramArgs {
         command.args(&self.options);
         command
     }
+}
+
+/// A private directory for the files that the program writes. Dropping it removes them.
+pub fn scratch_directory() -> Result<TempDir, CliError> {
+    // A cache can have gigabytes, and /tmp is often in memory.
+    let parent = PathBuf::from(std::env::var_os("TMPDIR").unwrap_or_else(|| "/var/tmp".into()));
+    let mut builder = tempfile::Builder::new();
+    builder.prefix("nuthatch-import-").permissions(Permissions::from_mode(0o700));
+    builder.tempdir_in(&parent).or_else(|_| builder.tempdir()).map_err(|error| {
+        CliError::file("create a directory in", &parent, &error).hint("Set TMPDIR to a directory with free space.")
+    })
 }
 
 /// The standard output of a program. Dropping it ends the program.

@@ -17,6 +17,7 @@ use node_session::{
 };
 use repo::EntrySource;
 use serde::Deserialize;
+use tempfile::TempDir;
 
 use super::{
     history,
@@ -58,7 +59,8 @@ pub struct Args {
 
 /// Runs `import restic`.
 pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
-    let restic = Restic { args: &args, lost: RefCell::default(), files: RefCell::default() };
+    let scratch = program::scratch_directory()?;
+    let restic = Restic { args: &args, scratch, lost: RefCell::default(), files: RefCell::default() };
     let exit = history::run(&restic, &args.history, output).await;
     history::warn_of_lost(exit, &restic.lost.take(), output)
 }
@@ -111,6 +113,7 @@ fn count(listing: impl BufRead) -> io::Result<Counts> {
 
 struct Restic<'a> {
     args: &'a Args,
+    scratch: TempDir,
     /// One message for each snapshot that the list has left out.
     lost: RefCell<Vec<String>>,
     /// The number of files by snapshot id, which restic records since 0.17.
@@ -131,6 +134,7 @@ impl Restic<'_> {
         if let Some(repo) = &self.args.repo {
             command.env("RESTIC_REPOSITORY", repo).env_remove("RESTIC_REPOSITORY_FILE");
         }
+        command.env("RESTIC_CACHE_DIR", self.scratch.path().join("cache"));
         // This variable would silently hide the snapshots of other hosts from `--host` and `--all-hosts`.
         command.env_remove("RESTIC_HOST").arg("--no-lock").args(words);
         command
@@ -175,6 +179,7 @@ impl History for Restic<'_> {
                 sources: it.paths.iter().flatten().map(|path| program::source(path)).collect(),
                 series: String::new(),
                 tags: it.tags.unwrap_or_default(),
+                pins: Vec::new(),
                 description: String::new(),
                 bytes: it.summary.and_then(|summary| summary.total_bytes_processed),
             })

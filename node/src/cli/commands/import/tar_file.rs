@@ -113,6 +113,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         name: format!("{ORIGIN_PREFIX}{}", safe_path(&args.file)),
         // Archives of unknown sources may have nothing in common, so retention must not keep one in place of another.
         series: if sources.is_empty() { format!("tar {}", now.0) } else { "tar".into() },
+        is_pinned: false,
     };
     let host = args.host.unwrap_or_else(host_name);
     let tags = args.tags;

@@ -78,17 +78,17 @@ fn files_and_snapshots_that_kopia_lacks_are_reported(fleet: &Fleet) {
         "rootEntry": { "type": "d", "mode": "0755", "summ": summary },
     }]);
     put(&fleet.path("kopia/list.json"), &list.to_string());
-    let script = install(fleet, "kopia/kopia", KOPIA);
+    put(&fleet.path("kopia/manifests.json"), r#"[{"id":"aaaa"}]"#);
     let import = |exported: usize| {
         let files = [".INVALID.a", "b"].map(|name| (name, b'0', 0o600, &b"data"[..]));
         fs::write(fleet.path("kopia/aaaa.tar"), archive(&files[..exported])).unwrap();
-        fleet.client("c", &["import", "kopia", "--program", &script])
+        kopia::import(fleet, &fleet.path("kopia"), &[])
     };
     assert_eq!(import(1).code, 1);
     let done = import(2);
     assert!(done.code == 3 && done.json()["snapshots"][0]["problems"] == 3, "{done:?}");
 
-    put(&fleet.path("kopia/all.json"), r#"[{"id":"aaaa"},{"id":"bbbb"}]"#);
+    put(&fleet.path("kopia/manifests.json"), r#"[{"id":"aaaa"},{"id":"bbbb"}]"#);
     let done = import(2);
     assert!(done.code == 3 && done.stdout.contains("Kopia cannot read bbbb"), "{done:?}");
 }

@@ -1,8 +1,9 @@
-//! Imports of tar archives, and of the histories of real restic, real Borg and a mock of Kopia.
+//! Imports of tar archives, and of the histories of real restic, real Borg and recordings of Kopia.
 //!
 //! A history has three snapshots, or as many as `NUTHATCH_TEST_IMPORT_SNAPSHOTS` says.
 
 mod incomplete;
+pub mod kopia;
 
 use std::{
     collections::BTreeMap,
@@ -237,17 +238,21 @@ fn import_history(
         let _ = fs::remove_file(fleet.path(&format!("source/sub/day{}", day.wrapping_sub(2))));
         back_up(day, &format!("2020-03-{:02} 12:00:00", 1 + day));
     }
-    let repository = tree(&fleet.path("old"));
+    // The old program has made its cache and its other files in `home-of-old`.
+    let old_files = || ["old", "home-of-old"].map(|directory| tree(&fleet.path(directory)));
+    let before = old_files();
+    fs::create_dir(fleet.path("temporary")).unwrap();
     let import = |more: &[&str]| {
         let mut command = fleet.client_command("c", &[&["import", program, "--json"][..], more].concat());
-        run(command.envs(environment.iter().cloned()).env("TZ", "JST-9")).well()
+        run(command.envs(environment.iter().cloned()).env("TZ", "JST-9").env("TMPDIR", fleet.path("temporary"))).well()
     };
     let preview = import(&["--dry-run"]);
     assert!(preview["pending"] == count && snapshots(fleet).is_empty(), "{preview}");
     assert_eq!(import(&["--snapshot", preview["snapshots"][0]["name"].as_str().unwrap()])["imported"], 1);
     let rest = import(&[]);
     assert!(rest["imported"] == count - 1 && rest["skipped"] == 1, "{rest}");
-    assert_eq!(tree(&fleet.path("old")), repository, "the old repository has changed");
+    assert_eq!(old_files(), before, "the old program's files have changed");
+    assert_eq!(fs::read_dir(fleet.path("temporary")).unwrap().count(), 0);
 
     let listed = snapshots(fleet);
     let source = fleet.file("source");
@@ -273,7 +278,7 @@ fn a_history_of_restic_restores_as_restic_restores_it() {
     let environment = [
         ("RESTIC_REPOSITORY", fleet.file("old")),
         ("RESTIC_PASSWORD", "test".into()),
-        ("RESTIC_CACHE_DIR", fleet.file("cache")),
+        ("RESTIC_CACHE_DIR", fleet.file("home-of-old")),
     ];
     let restic = |args: &[&str]| {
         succeed(
@@ -318,8 +323,11 @@ fn a_history_of_restic_restores_as_restic_restores_it() {
 #[ignore = "needs borg"]
 fn a_history_of_borg_restores_as_borg_restores_it() {
     let fleet = enrolled();
-    let environment =
-        [("BORG_REPO", fleet.file("old")), ("BORG_PASSPHRASE", "test".into()), ("BORG_BASE_DIR", fleet.file("base"))];
+    let environment = [
+        ("BORG_REPO", fleet.file("old")),
+        ("BORG_PASSPHRASE", "test".into()),
+        ("BORG_BASE_DIR", fleet.file("home-of-old")),
+    ];
     let borg = |directory: &Path, args: &[&str]| {
         succeed(Command::new("borg").envs(environment.clone()).current_dir(directory).args(args))
     };
@@ -343,74 +351,4 @@ fn install(fleet: &Fleet, name: &str, script: &str) -> String {
     // `sh` writes the script, because a descriptor that this process had open for writing could keep it from running.
     succeed(Command::new("sh").args(["-c", r#"printf %s "$1" > "$0" && chmod +x "$0""#, &fleet.file(name), script]));
     fleet.file(name)
-}
-
-/// Answers the commands of an import as Kopia's source code does. A file `ID.fails` makes a restore fail at its end.
-const KOPIA: &str = r#"#!/bin/sh
-cd "$(dirname "$0")" && test "$KOPIA_DISABLE_REPOSITORY_LOG" = true || exit 9
-case "$*" in
-"--no-auto-maintenance --no-progress manifest list --filter=type:snapshot --json") cat all.json 2>&- || cat list.json ;;
-"--no-auto-maintenance --no-progress snapshot list --all --json") cat list.json ;;
-"--no-auto-maintenance --no-progress restore --mode=tar "*) cat "$5.tar" > "$6" && test ! -e "$5.fails" ;;
-*) exit 9 ;;
-esac
-"#;
-
-#[test]
-fn a_history_of_kopia_resumes_after_a_failure_and_respects_forget() {
-    let fleet = enrolled();
-    let manifest = |id: &str, path: &str, day: u8, kind: &str| {
-        json!({
-            "id": id,
-            "source": { "host": "old", "userName": "ann", "path": path },
-            "description": "",
-            "startTime": format!("2020-03-0{day}T12:00:00.000123Z"),
-            "stats": { "totalSize": 4 },
-            // 0750 with Go's setgid bit.
-            "rootEntry": { "name": "x", "type": kind, "mode": "020000750", "mtime": "2020-01-01T00:00:00.5Z", "obj": "k1" },
-            "tags": { "tag:env": "prod" },
-            "pins": ["legal"],
-        })
-    };
-    let mut checkpoint = manifest("cccc", "/srv/data", 3, "d");
-    checkpoint["incomplete"] = "checkpoint".into();
-    let list = json!([manifest("bbbb", "/etc/motd", 2, "f"), checkpoint, manifest("aaaa", "/srv/data", 1, "d")]);
-    put(&fleet.path("kopia/list.json"), &list.to_string());
-    let directory =
-        archive(&[("srv/", b'5', (1 << 31) | (1 << 20) | 0o777, b""), ("srv/f", b'0', (1 << 23) | 0o755, b"data")]);
-    fs::write(fleet.path("kopia/aaaa.tar"), directory).unwrap();
-    fs::write(fleet.path("kopia/bbbb.tar"), archive(&[("", b'0', 0o644, b"motd")])).unwrap();
-    put(&fleet.path("kopia/aaaa.fails"), "");
-    let script = install(&fleet, "kopia/kopia", KOPIA);
-    let import = |more: &[&str]| fleet.client("c", &[&["import", "kopia", "--program", &script][..], more].concat());
-    let states = |done: &Done| json!([0, 1].map(|row| done.json()["snapshots"][row]["state"].clone()));
-
-    let first = import(&[]);
-    first.fails(1, "invalid", &["1 snapshot could not be imported"]);
-    assert_eq!((states(&first), snapshots(&fleet).len()), (json!(["failed", "imported"]), 1));
-    fs::remove_file(fleet.path("kopia/aaaa.fails")).unwrap();
-    assert_eq!(states(&import(&[])), json!(["imported", "present"]));
-
-    let listed = snapshots(&fleet);
-    assert_eq!(json!([listed[0]["taken_ms"], listed[0]["tags"]]), json!([FIRST_MS, ["env:prod", "pin:legal"]]));
-    let data = tree(&restored(&fleet, &listed[0]["id"], "/srv/data"));
-    // Only root can set the stored group, whose permissions do not pass to another.
-    let top = if rustix::process::geteuid().is_root() { 0o2750 } else { 0o2700 };
-    assert_eq!(data.values().map(|seen| seen.mode & 0o7777).collect::<Vec<_>>(), [top, 0o1777, 0o4755]);
-    assert_eq!(data[Path::new("")].mtime, (1_577_836_800, 500_000_000));
-    assert_eq!(fs::read(restored(&fleet, &listed[1]["id"], "/etc/motd").join("motd")).unwrap(), b"motd");
-
-    fleet.operator(&["snapshot", "forget", "--client", "c", listed[0]["id"].as_str().unwrap(), "--yes"]).well();
-    assert_eq!(states(&import(&[])), json!(["forgotten", "present"]));
-    assert_eq!(import(&["--snapshot", "aaaa"]).well()["imported"], 1);
-
-    // These four have no export.
-    let list = [4_u8, 5, 6, 7].map(|day| manifest(&format!("ddd{day}"), "/srv/data", day, "d"));
-    put(&fleet.path("kopia/list.json"), &json!(list).to_string());
-    import(&[]).fails(1, "invalid", &["3 failures in a row", "--keep-going"]);
-    import(&["--keep-going"]).fails(1, "invalid", &["4 snapshots could not be imported"]);
-
-    let lock = File::open(fleet.path("c/import")).unwrap();
-    rustix::fs::flock(&lock, FlockOperation::LockExclusive).unwrap();
-    import(&[]).fails(1, "busy", &["another import is running"]);
 }

@@ -74,6 +74,8 @@ pub struct OldSnapshot {
     pub series: String,
     /// Its tags.
     pub tags: Vec<String>,
+    /// The names of its pins, which keep it from expiring.
+    pub pins: Vec<String>,
     /// Its description.
     pub description: String,
     /// The length of all of its files, if the list says.
@@ -111,6 +113,13 @@ pub struct HistoryArgs {
     /// The client that receives the snapshots.
     #[command(flatten)]
     pub data: DataArgs,
+}
+
+impl HistoryArgs {
+    /// Whether the user has asked for all snapshots of this host.
+    pub fn wants_all_of(&self, host: &str) -> bool {
+        self.snapshots.is_empty() && (self.hosts.is_empty() || self.hosts.iter().any(|wanted| wanted == host))
+    }
 }
 
 /// Imports a history, and prints a [`Report`].
@@ -244,9 +253,10 @@ impl Driver<'_> {
         let opened = self.cancel.run_until_cancelled(self.history.open(&self.env, snapshot)).await;
         let entries = opened.ok_or_else(interrupted)??;
         let program = self.history.program();
-        let OldSnapshot { taken_at, host, sources, tags, description, bytes, .. } = snapshot.clone();
+        let OldSnapshot { taken_at, host, sources, mut tags, pins, description, bytes, .. } = snapshot.clone();
+        tags.extend(pins.iter().map(|pin| format!("pin:{pin}")));
         let (series, series_paths) = self.groups.series_of(program, snapshot);
-        let origin = ImportOrigin { taken_at, name: snapshot.origin(program), series };
+        let origin = ImportOrigin { taken_at, name: snapshot.origin(program), series, is_pinned: !pins.is_empty() };
         let import =
             Import { origin, entries, host, sources, series_paths: Some(series_paths), tags, description, bytes };
         store(self.client, self.env.clock.clone(), import, &self.cancel, self.output).await

@@ -6,9 +6,6 @@ use control::series::imports::{self, Group, Original};
 
 use super::OldSnapshot;
 
-/// The prefix of the tags that stand for Kopia's pins, which say nothing about a snapshot's job.
-const PIN: &str = "pin:";
-
 /// The group of each snapshot, by its id.
 #[derive(Default)]
 pub struct Groups(BTreeMap<String, Group>);
@@ -23,7 +20,7 @@ impl Groups {
             host: snapshot.host.clone(),
             name: snapshot.series.clone(),
             paths: snapshot.sources.iter().map(|path| path.to_string_lossy().into()).collect(),
-            tags: snapshot.tags.iter().filter(|tag| !tag.starts_with(PIN)).cloned().collect(),
+            tags: snapshot.tags.clone(),
         };
         let groups = imports::group(&listed.iter().map(original).collect::<Vec<_>>());
         Self(listed.iter().map(|snapshot| snapshot.id.clone()).zip(groups).collect())
