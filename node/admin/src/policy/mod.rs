@@ -59,7 +59,7 @@ pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
         Command::Rollback(args) => history::rollback(args, output).await?,
         Command::Apply(args) => return directory::apply(args, output).await,
         Command::Export(args) => directory::export(args, output).await?,
-        Command::ImportKopia(args) => import_kopia::run(&args, output)?,
+        Command::ImportKopia(args) => import_kopia::run(&args, output).await?,
     }
     Ok(Exit::Success)
 }

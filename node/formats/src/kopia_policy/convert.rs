@@ -14,7 +14,7 @@ use protocol::{
 };
 
 use super::{
-    export::{Export, Files, Scheduling, Target},
+    export::{Export, Files, Scheduling, Snapshots, Target},
     patterns::{self, Base},
     review_notes::ReviewNotes,
     runs::{HostPaths, retention, run_settings},
@@ -44,12 +44,13 @@ pub enum Sources {
     AsJobs,
 }
 
-/// Converts all policies. The cluster's comes first.
-pub fn convert(export: &Export, mode: Sources) -> Vec<Converted> {
+/// Converts all policies. The cluster's comes first. `present` is the policy that the cluster has now.
+pub fn convert(export: &Export, mode: Sources, present: &Layer) -> Vec<Converted> {
+    let keep_within = present.settings.get("keep_within").filter(|setting| !setting.fixed);
     let cluster = convert_cluster(export);
     let hosts: BTreeSet<&str> = export.0.keys().map(|target| &*target.host).filter(|host| !host.is_empty()).collect();
     let hosts: Vec<_> =
-        hosts.into_iter().map(|host| convert_host(export, host, &cluster.layer.settings, mode)).collect();
+        hosts.into_iter().map(|host| convert_host(export, host, &cluster.layer.settings, keep_within, mode)).collect();
     [cluster].into_iter().chain(hosts).collect()
 }
 
@@ -69,27 +70,38 @@ fn convert_cluster(export: &Export) -> Converted {
     if !exclude.is_empty() {
         settings.extend([list("exclude", false, exclude)]);
     }
-    findings.add(
-        &target,
-        "sources",
-        "The export names only the sources that have a policy of their own. Compare `sources` with `kopia snapshot list \
-         --all`. A machine without `sources` backs up Nuthatch's default paths, with its default exclusions.",
-    );
+    if !export.knows_sources() {
+        let message = "Sources without a policy of their own are missing, and will not be backed up. To add them, give \
+                       the output of `kopia snapshot list --all --json` with --snapshots.";
+        findings.add(&target, "sources", message);
+    }
     Converted { host: None, layer: Layer { settings, paths: BTreeMap::new() }, findings }
 }
 
 /// Converts the policies of a host, its users and its paths to one layer. Settings that equal those of the `cluster`
 /// are left out.
-fn convert_host(export: &Export, host: &str, cluster: &Settings, mode: Sources) -> Converted {
+fn convert_host(
+    export: &Export,
+    host: &str,
+    cluster: &Settings,
+    keep_within: Option<&Setting>,
+    mode: Sources,
+) -> Converted {
     let machine = Target::host(host);
     let mut findings = ReviewNotes::default();
-    let HostTargets { accounts, sources, subdirectories } = HostTargets::find(export, &machine, &mut findings);
+    let HostTargets { accounts, sources, streams, subdirectories } = HostTargets::find(export, &machine, &mut findings);
 
     let files = export.effective(&machine).files;
     let inherited = file_settings(&files, &machine, &mut findings);
     let mut settings = inherited.clone();
-    let host_paths =
-        HostPaths { machine: &machine, accounts: &accounts, sources: &sources, subdirectories: &subdirectories };
+    let host_paths = HostPaths {
+        machine: &machine,
+        accounts: &accounts,
+        sources: &sources,
+        streams: &streams,
+        subdirectories: if export.knows_sources() { &[] } else { &subdirectories },
+        keep_within,
+    };
     settings.extend(host_paths.backup_settings(export, mode, &mut findings));
     settings.retain(|name, setting| cluster.get(name) != Some(setting));
 
@@ -114,6 +126,8 @@ struct HostTargets<'a> {
     /// The host itself, and then its users.
     accounts: Vec<&'a Target>,
     sources: Vec<&'a Target>,
+    /// The sources that were read from standard input.
+    streams: Vec<&'a Target>,
     /// The paths that are backed up as part of a source.
     subdirectories: Vec<&'a Target>,
 }
@@ -123,6 +137,7 @@ impl<'a> HostTargets<'a> {
     fn find(export: &'a Export, machine: &'a Target, findings: &mut ReviewNotes) -> Self {
         let mut accounts = vec![machine];
         let mut paths = Vec::new();
+        let mut streams = Vec::new();
         let following = export.0.range(machine.clone()..);
         for (target, policy) in following.take_while(|(target, _)| target.host == machine.host) {
             findings.add_unconverted(target, policy);
@@ -137,12 +152,25 @@ impl<'a> HostTargets<'a> {
                     "policy",
                     "The policy was not converted, because this is not an absolute Unix path.",
                 );
+            } else if policy.snapshots == Snapshots::OfStream {
+                let message =
+                    "It was read from standard input. In its script, use `nuthatch backup --stdin-from-command`.";
+                findings.add(target, "sources", message);
+                streams.push(target);
             } else {
                 paths.push(target);
             }
         }
-        let (sources, subdirectories) = paths.iter().partition(|target| is_source(export, target, &paths, findings));
-        Self { accounts, sources, subdirectories }
+
+        // A policy for a path that Kopia has never backed up only passes its settings to the sources below it.
+        let is_absent = |target: &Target| export.0[target].snapshots == Snapshots::Absent;
+        let backed_up: Vec<&Target> = paths.iter().copied().filter(|target| !is_absent(target)).collect();
+        for target in paths.extract_if(.., |target| is_absent(target) && outer_of(target, &backed_up).is_none()) {
+            findings.add(target, "sources", "Kopia has no snapshot of this path, so it did not become a source.");
+        }
+        let (sources, subdirectories) =
+            paths.iter().partition(|target| is_source(export, target, &backed_up, findings));
+        Self { accounts, sources, streams, subdirectories }
     }
 }
 
@@ -179,14 +207,22 @@ impl HostExclusions {
     }
 }
 
-/// Whether a path is a source of its own. The export does not say so for a path inside another, which is taken to be
-/// one if it has its own schedule or retention.
+/// The outermost path of the same user that contains a target.
+fn outer_of<'a>(target: &Target, all: &[&'a Target]) -> Option<&'a Target> {
+    let contains = |outer: &&Target| outer.path != target.path && Path::new(&target.path).starts_with(&outer.path);
+    all.iter().copied().filter(|outer| outer.user == target.user).find(contains)
+}
+
+/// Whether a path is a source of its own. Only the list of snapshots says so for a path inside another. Without that
+/// list, it is taken to be one if it has its own schedule or retention.
 fn is_source(export: &Export, target: &Target, all: &[&Target], findings: &mut ReviewNotes) -> bool {
-    let contains = |outer: &&&Target| outer.path != target.path && Path::new(&target.path).starts_with(&outer.path);
-    let Some(outer) = all.iter().filter(|outer| outer.user == target.user).find(contains) else { return true };
-    let is_source = export.0.get(target).is_some_and(|policy| {
+    let Some(outer) = outer_of(target, all) else { return true };
+    let policy = &export.0[target];
+    let is_source = if policy.snapshots == Snapshots::Unknown {
         policy.scheduling != Scheduling::default() || policy.retention.counts().iter().any(Option::is_some)
-    });
+    } else {
+        policy.snapshots == Snapshots::OfFiles
+    };
     let message = if is_source {
         format!("It is a source of its own, so only its own rules apply there, and not those of {}.", outer.path)
     } else {

@@ -11,10 +11,11 @@ use serde_json::Value;
 pub type Other = BTreeMap<String, Value>;
 
 /// The scope of a policy. An empty part matches everything, so the default is the global policy.
-#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 pub struct Target {
     pub host: String,
     pub path: String,
+    #[serde(rename = "userName")]
     pub user: String,
 }
 
@@ -58,11 +59,37 @@ impl fmt::Display for Target {
 pub struct Policy {
     pub retention: Retention,
     pub files: Files,
-    pub error_handling: ErrorHandling,
     pub scheduling: Scheduling,
     no_parent: bool,
+    #[serde(skip)]
+    pub snapshots: Snapshots,
     #[serde(flatten)]
     pub other: Other,
+}
+
+/// The snapshots of a target, according to Kopia's list.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Snapshots {
+    /// No list was given.
+    #[default]
+    Unknown,
+    Absent,
+    OfFiles,
+    /// They were read from standard input, so their path need not exist.
+    OfStream,
+}
+
+/// An element of `kopia snapshot list --json`.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Listed {
+    source: Target,
+    root_entry: Option<Root>,
+}
+
+#[derive(Deserialize)]
+struct Root {
+    mtime: Option<String>,
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -97,15 +124,6 @@ pub struct Files {
     pub other: Other,
 }
 
-#[derive(Debug, Clone, Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-pub struct ErrorHandling {
-    ignore_file_errors: Option<bool>,
-    ignore_directory_errors: Option<bool>,
-    #[serde(flatten)]
-    pub other: Other,
-}
-
 #[derive(Debug, Clone, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Scheduling {
@@ -130,8 +148,6 @@ pub struct Effective {
     pub keep: [u64; 6],
     pub files: Files,
     pub scheduling: Scheduling,
-    /// Whether errors are ignored for files, and for directories.
-    pub ignores_errors: [bool; 2],
 }
 
 /// All policies of a repository.
@@ -151,6 +167,29 @@ impl Export {
         named.into_iter().map(policy).collect::<Result<_, String>>().map(Self)
     }
 
+    /// Adds the sources in the JSON that `kopia snapshot list --all --json` prints.
+    pub fn add_snapshots(&mut self, text: &str) -> Result<(), String> {
+        let listed: Vec<Listed> = serde_json::from_str(text).map_err(|error| error.to_string())?;
+        if listed.is_empty() {
+            return Err("it has no snapshots".into());
+        }
+        for policy in self.0.values_mut() {
+            policy.snapshots = Snapshots::Absent;
+        }
+        for Listed { source, root_entry } in listed {
+            // The directory that Kopia invents for a stream has Go's zero time, which overflows to this year.
+            let is_stream = root_entry.and_then(|root| root.mtime).is_some_and(|mtime| mtime.starts_with("1754-"));
+            self.0.entry(source).or_default().snapshots =
+                if is_stream { Snapshots::OfStream } else { Snapshots::OfFiles };
+        }
+        Ok(())
+    }
+
+    /// Whether the list of snapshots was added.
+    pub fn knows_sources(&self) -> bool {
+        self.0.values().all(|policy| policy.snapshots != Snapshots::Unknown)
+    }
+
     /// Resolves a target as Kopia does: the most specific value wins, also for lists, and only times of day accumulate.
     pub fn effective(&self, target: &Target) -> Effective {
         let defaults = defaults();
@@ -163,15 +202,7 @@ impl Export {
         }
 
         let chain = Chain(policies);
-        Effective {
-            keep: chain.retention_counts(),
-            files: chain.files(),
-            scheduling: chain.scheduling(),
-            ignores_errors: [
-                chain.first_set(|policy| policy.error_handling.ignore_file_errors).unwrap_or(false),
-                chain.first_set(|policy| policy.error_handling.ignore_directory_errors).unwrap_or(false),
-            ],
-        }
+        Effective { keep: chain.retention_counts(), files: chain.files(), scheduling: chain.scheduling() }
     }
 }
 

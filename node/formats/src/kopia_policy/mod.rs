@@ -3,6 +3,7 @@
 mod convert;
 mod export;
 mod jobs;
+mod merge;
 mod patterns;
 mod review_notes;
 mod runs;

@@ -1,7 +1,7 @@
 //! Conversion of Kopia's ignore rules to the patterns of the field `exclude`.
 //!
 //! Both follow gitignore. However, Kopia anchors a rule that contains a slash at the directory that is backed up, while
-//! `exclude` anchors it at the root directory. Braces are also ordinary characters in Kopia.
+//! `exclude` anchors it at the root directory.
 
 use control::policy;
 use repo::Rules;
@@ -48,13 +48,14 @@ fn convert_rule(rule: &str, base: Base<'_>) -> Result<String, String> {
     if glob.contains("[:") {
         return Err("character classes such as [[:digit:]] are not supported".into());
     }
-    let glob = escape_braces(glob);
-    let is_anchored = glob.strip_suffix('/').unwrap_or(&glob).contains('/') && !glob.starts_with("**/");
+    let glob = repo::from_kopia_pattern(glob);
+    // Even after `**/`, a rule with a further slash needs its anchor, or it could match directories above the source.
+    let is_anchored = glob.strip_suffix('/').unwrap_or(&glob).trim_start_matches("**/").contains('/');
     let prefix = |path: &str| repo::escape_pattern(path.trim_end_matches('/'));
     let glob = match base {
         Base::Unknown if is_anchored => {
-            return Err("Kopia applies it relative to each source, so it is written only in the [path] sections of \
-                        sources that have a policy"
+            return Err("Kopia applies it relative to each source, so it is written only in the [path] section of \
+                        each source"
                 .into());
         }
         Base::Source(path) | Base::Subdirectory(path) if is_anchored => {
@@ -69,22 +70,4 @@ fn convert_rule(rule: &str, base: Base<'_>) -> Result<String, String> {
     policy::field("exclude")?.check(&pattern)?;
     Rules { patterns: vec![pattern.clone()], ..Rules::default() }.check().map_err(|error| error.message)?;
     Ok(pattern)
-}
-
-/// Escapes each brace, unless it is already escaped or is inside a character class.
-fn escape_braces(glob: &str) -> String {
-    let mut escaped = String::new();
-    let mut follows_backslash = false;
-    let mut is_in_class = false;
-    for character in glob.chars() {
-        match character {
-            _ if follows_backslash => {}
-            '[' | ']' => is_in_class = character == '[',
-            '{' | '}' if !is_in_class => escaped.push('\\'),
-            _ => {}
-        }
-        follows_backslash = character == '\\' && !follows_backslash;
-        escaped.push(character);
-    }
-    escaped
 }

@@ -34,7 +34,6 @@ impl ReviewNotes {
         for (section, other) in [
             ("retention.", &policy.retention.other),
             ("files.", &policy.files.other),
-            ("errorHandling.", &policy.error_handling.other),
             ("scheduling.", &policy.scheduling.other),
             ("", &policy.other),
         ] {
@@ -68,11 +67,12 @@ impl ReviewNotes {
     }
 }
 
-/// The value that a new Kopia repository has, if the setting needs no attention with it.
+/// The value with which a setting needs no attention. For most, a new Kopia repository has it.
 fn default_of(setting: &str) -> Option<Value> {
     Some(match setting {
         "retention.ignoreIdenticalSnapshots" | "files.noParentIgnore" | "files.noParentDotFiles" => json!(false),
         "errorHandling.ignoreUnknownTypes" | "scheduling.runMissed" => json!(true),
+        "errorHandling.ignoreFileErrors" | "errorHandling.ignoreDirectoryErrors" => json!(true),
         "compression.compressorName" => json!("none"),
         "logging.directories.snapshotted" | "logging.directories.ignored" | "logging.entries.ignored" => json!(5),
         "logging.entries.snapshotted" | "logging.entries.cacheHit" | "logging.entries.cacheMiss" => json!(0),
@@ -92,6 +92,10 @@ fn reason(setting: &str) -> &'static str {
             "A list that is empty still inherits, as it does in Kopia. Check the lists in the converted file."
         }
         ("errorHandling", "ignoreUnknownTypes") => "Pipes, sockets and devices are backed up.",
+        // `file_errors=fail` would also fail runs that Kopia completes, as for a file that changes while it is read.
+        ("errorHandling", "ignoreFileErrors" | "ignoreDirectoryErrors") => {
+            "A run with file errors exits with 3 and raises a warning, but does not fail."
+        }
         ("scheduling", "runMissed") => "The agent always catches up once after missed runs.",
         ("compression" | "metadataCompression" | "splitter", _) => {
             "Nuthatch always compresses with zstd, and cuts chunks of about 1 MiB."

@@ -20,7 +20,12 @@ pub(super) struct HostPaths<'a> {
     /// The host and its users.
     pub accounts: &'a [&'a Target],
     pub sources: &'a [&'a Target],
+    /// The sources that were read from standard input.
+    pub streams: &'a [&'a Target],
+    /// The paths inside a source that Kopia may have backed up separately.
     pub subdirectories: &'a [&'a Target],
+    /// The cluster's present `keep_within`, which a job with its own retention would not inherit.
+    pub keep_within: Option<&'a Setting>,
 }
 
 impl HostPaths<'_> {
@@ -29,12 +34,11 @@ impl HostPaths<'_> {
         let groups = jobs::groups(export, self.sources);
         let count = groups.len();
         let is_divisible = (2..=JOBS_MAX).contains(&count);
-        if !self.sources.is_empty() {
-            let message = "Only the paths in `sources` are backed up, and the export lacks those that have no policy of \
-                           their own. Add any others that `kopia snapshot list --all` shows for this host.";
-            findings.add(self.machine, "sources", message);
-        }
-        if is_divisible && mode == Sources::AsJobs {
+        // One group needs a job too if the host would otherwise lose its own schedule.
+        let schedule_of =
+            |target: &Target| schedule(&export.effective(target).scheduling, target, &mut ReviewNotes::default());
+        let differs_from_host = count == 1 && schedule_of(self.sources[0]) != schedule_of(self.machine);
+        if (is_divisible || differs_from_host) && mode == Sources::AsJobs {
             return self.as_jobs(export, groups, findings);
         }
 
@@ -50,7 +54,12 @@ impl HostPaths<'_> {
 
     /// The settings for one run that backs up all sources. Manual sources are left out unless all are manual.
     fn combined(&self, export: &Export, findings: &mut ReviewNotes) -> Settings {
-        let mut settings = retention(&resolve(export, &[self.accounts, self.sources].concat()), findings);
+        let mut settings = retention(&self.all_targets(export), findings);
+        if self.sources.is_empty() && !self.streams.is_empty() {
+            settings.extend([list("sources", true, Vec::new()), one("schedule", "manual")]);
+            return settings;
+        }
+
         let mut scheduled = resolve(export, if self.sources.is_empty() { self.accounts } else { self.sources });
         if scheduled.iter().any(|(_, source)| !source.scheduling.manual) {
             for (target, _) in scheduled.extract_if(.., |(_, source)| source.scheduling.manual) {
@@ -69,14 +78,15 @@ impl HostPaths<'_> {
     /// The settings with one job for each group of sources. The job main gets no sources.
     fn as_jobs(&self, export: &Export, groups: Vec<Vec<&Target>>, findings: &mut ReviewNotes) -> Settings {
         // Snapshots outside of the jobs, such as imported ones, can be of any source.
-        let all = resolve(export, &[self.accounts, self.sources].concat());
-        let mut settings = retention(&all, &mut ReviewNotes::default());
+        let mut settings = retention(&self.all_targets(export), &mut ReviewNotes::default());
+        settings.extend(run_settings(&resolve(export, &[self.machine]), &mut ReviewNotes::default()));
         settings.extend([list("sources", true, Vec::new())]);
 
         let mut names = Vec::new();
         for (job, group) in jobs::named(groups) {
             let sources = resolve(export, &group);
             let mut own = retention(&sources, findings);
+            own.extend(self.keep_within.map(|setting| ("keep_within".to_owned(), setting.clone())));
             own.extend(run_settings(&sources, findings));
             own.extend([self.source_list(&sources)]);
             settings.extend(own.into_iter().map(|(field, setting)| (JobKey::of(&field, &job), setting)));
@@ -89,6 +99,10 @@ impl HostPaths<'_> {
         );
         findings.add(self.machine, "jobs", message);
         settings
+    }
+
+    fn all_targets(&self, export: &Export) -> Vec<(&Target, Effective)> {
+        resolve(export, &[self.accounts, self.sources, self.streams].concat())
     }
 
     fn source_list(&self, sources: &[(&Target, Effective)]) -> (String, Setting) {
@@ -118,12 +132,11 @@ pub(super) fn retention(targets: &[(&Target, Effective)], findings: &mut ReviewN
     FIELDS.into_iter().zip(highest).map(|(field, highest)| one(field, count(highest))).collect()
 }
 
-/// The fields `schedule` and `file_errors` for sources that are backed up in one run.
+/// The field `schedule` for sources that are backed up in one run.
 pub(super) fn run_settings(sources: &[(&Target, Effective)], findings: &mut ReviewNotes) -> Settings {
     let schedules: Vec<_> =
         sources.iter().map(|(target, source)| schedule(&source.scheduling, target, findings)).collect();
     let union: BTreeSet<&str> = schedules.iter().flatten().map(String::as_str).collect();
-    let is_strict = sources.iter().any(|(_, source)| source.ignores_errors != [true; 2]);
     for ((target, source), own) in sources.iter().zip(&schedules) {
         if own.len() != union.len() {
             let message = "A machine backs up all its sources in one run, so this one follows their combined \
@@ -138,13 +151,9 @@ pub(super) fn run_settings(sources: &[(&Target, Effective)], findings: &mut Revi
                            them, add a limit such as overdue = \"36h\" beside the schedule.";
             findings.add(target, "scheduling.manual", message);
         }
-        if is_strict && source.ignores_errors != [false; 2] {
-            let message = "file_errors applies to all files and directories of a backup, so any error fails the run.";
-            findings.add(target, "errorHandling", message);
-        }
     }
     let schedule = if union.is_empty() { "daily".into() } else { Vec::from_iter(union).join("; ") };
-    Settings::from([one("schedule", schedule), one("file_errors", if is_strict { "fail" } else { "warn" })])
+    Settings::from([one("schedule", schedule)])
 }
 
 /// The parts of a schedule.

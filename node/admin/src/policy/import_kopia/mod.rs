@@ -3,7 +3,7 @@
 #[cfg(test)]
 mod tests;
 
-use std::{fs, path::PathBuf};
+use std::{collections::BTreeMap, fs, path::PathBuf};
 
 use control::policy;
 use node_formats::kopia_policy::{Converted, Export, ReviewNote, Sources, convert};
@@ -11,13 +11,16 @@ use node_host::{human, text};
 use node_session::{
     command,
     error::CliError,
+    lookup::selectors::Names,
+    options::args::HomeArgs,
     render::policy_text,
+    session::OperatorSession,
     terminal::{
         input, json_help,
         output::{Output, write_new},
     },
 };
-use protocol::record::Selector;
+use protocol::record::{Layer, Selector};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -27,16 +30,21 @@ use super::directory::file_of;
 ///
 /// FILE is the output of `kopia policy export`. The global policy becomes cluster.toml, and the policies of each host
 /// become client/HOST.toml. Settings that have no equivalent or that work differently are listed, and are repeated as
-/// comments in the files. The cluster is not changed until you run `policy apply`.
+/// comments in the files. The files also have the cluster's present policies, apart from the values that Kopia's replace.
+/// The cluster is not changed until you run `policy apply`.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<Report>("\
 Example:
   kopia policy export --to-file kopia.json
-  nuthatch policy import-kopia kopia.json --output policies
+  kopia snapshot list --all --json > snapshots.json
+  nuthatch policy import-kopia kopia.json --snapshots snapshots.json --output policies
   nuthatch policy apply policies --dry-run"))]
 pub struct Args {
     /// Kopia's policies, in JSON.
     file: PathBuf,
+    /// The output of `kopia snapshot list --all --json`. Without it, only the sources that have a policy are known.
+    #[arg(long, value_name = "FILE")]
+    snapshots: Option<PathBuf>,
     /// The directory to write. Existing files are never replaced.
     #[arg(long, value_name = "DIR", default_value = "kopia-policies")]
     output: PathBuf,
@@ -47,6 +55,8 @@ pub struct Args {
     /// on all their schedules and with the highest of their retention counts.
     #[arg(long)]
     jobs: bool,
+    #[command(flatten)]
+    home: HomeArgs,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -57,35 +67,68 @@ struct Report {
     findings: Vec<ReviewNote>,
 }
 
-pub fn run(args: &Args, output: Output) -> Result<(), CliError> {
-    let export = Export::parse(&input::read_long(&args.file)?).map_err(|why| {
+pub async fn run(args: &Args, output: Output) -> Result<(), CliError> {
+    let mut export = Export::parse(&input::read_long(&args.file)?).map_err(|why| {
         CliError::invalid(format!("{} is not an export of Kopia's policies: {why}", args.file.display()))
             .hint("Create the file with `kopia policy export --to-file FILE`.")
     })?;
+    let policies = export.0.len();
+    if let Some(list) = &args.snapshots {
+        export.add_snapshots(&input::read_long(list)?).map_err(|why| {
+            CliError::invalid(format!("{} is not a list of Kopia's snapshots: {why}", list.display()))
+                .hint("Create the file with `kopia snapshot list --all --json`.")
+        })?;
+    }
+    let mut present = present_policies(&args.home).await.unwrap_or_else(|error| {
+        output.note(&format!(
+            "Warning: the files lack the cluster's present settings, and applying them would remove those: {}. To keep \
+             them, convert again where {} works.",
+            error.message,
+            command!("nuthatch policy get cluster")
+        ));
+        BTreeMap::new()
+    });
+
     let mut files = Vec::new();
     let mut findings = Vec::new();
     let mode = if args.jobs { Sources::AsJobs } else { Sources::Combined };
-    for converted in convert(&export, mode) {
+    let cluster = present.get("cluster").cloned().unwrap_or_default();
+    for mut converted in convert(&export, mode, &cluster) {
         let kind = if args.as_tags { "tag" } else { "client" };
         let who = converted.host.as_ref().map_or_else(|| "cluster".into(), |host| format!("{kind}:{host}"));
-        let path = args.output.join(file_of(&who));
+        converted.keep_present(present.remove(&who).unwrap_or_default());
         let toml = render(&converted).map_err(|why| CliError::invalid(format!("cannot convert {who}: {why}")))?;
-        if path.symlink_metadata().is_ok() {
-            return Err(CliError::invalid(format!("{} already exists", path.display()))
-                .hint("Choose another directory with --output."));
-        }
-        files.push((path, toml));
+        files.push((args.output.join(file_of(&who)), toml));
         findings.extend(converted.findings.0);
     }
+    files.extend(present.iter().map(|(who, layer)| (args.output.join(file_of(who)), policy_text::write(layer))));
+    if let Some((path, _)) = files.iter().find(|(path, _)| path.symlink_metadata().is_ok()) {
+        return Err(CliError::invalid(format!("{} already exists", path.display()))
+            .hint("Choose another directory with --output."));
+    }
+
     for (path, toml) in &files {
         let directory = path.parent().unwrap_or(&args.output);
         fs::create_dir_all(directory).map_err(|error| CliError::file("create", directory, &error))?;
         write_new(path, toml)?;
     }
     let files = files.iter().map(|(path, _)| path.to_string_lossy().into_owned()).collect();
-    let report = Report { policies: export.0.len(), files, findings };
+    let report = Report { policies, files, findings };
     output.result_with_advice(&report, || summary(&report, args));
     Ok(())
+}
+
+/// The policies that the cluster has now, by the names of their selectors.
+async fn present_policies(home: &HomeArgs) -> Result<BTreeMap<String, Layer>, CliError> {
+    OperatorSession::with(home, async |session| {
+        let names = Names::new(session);
+        let mut present = BTreeMap::new();
+        for (selector, layer) in session.operator.policies().await?.1 {
+            present.insert(names.show(&selector).await, layer);
+        }
+        Ok(present)
+    })
+    .await
 }
 
 /// The text of a policy file, after the checks that `policy apply` makes.

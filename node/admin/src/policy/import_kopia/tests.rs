@@ -1,17 +1,23 @@
-//! The JSON in these tests was written to match the source code of Kopia 0.23. No real Kopia produced it.
+//! The files in `tests/samples/kopia` are the output of Kopia 0.23.1. The JSON in this file follows their form.
 
 use std::path::Path;
 
 use control::policy::{Layers, Resolved};
 use node_formats::kopia_policy::{Export, Sources, convert};
 use node_session::render::policy_text;
-use protocol::record::Selector;
+use protocol::record::{Layer, Selector};
 use repo::Rules;
 use serde_json::{Value, json};
 
 use super::render;
 
-/// The converted policies of the host `web`, read back from their files, and all findings.
+macro_rules! recorded {
+    ($name:literal) => {
+        include_str!(concat!("../../../../tests/samples/kopia/", $name))
+    };
+}
+
+/// The converted policies of one host, read back from their files, and all findings.
 struct Outcome {
     layers: Layers,
     findings: Vec<String>,
@@ -23,13 +29,29 @@ impl Outcome {
     }
 
     fn with(export: &Value, mode: Sources) -> Self {
+        Self::in_cluster(&Export::parse(&export.to_string()).unwrap(), mode, "web", &Layer::default())
+    }
+
+    /// Converts recorded policies with --jobs, in a cluster that has the `present` policy.
+    fn of_recording(policies: &str, list: Option<&str>, host: &str, present: &str) -> Self {
+        let mut export = Export::parse(policies).unwrap();
+        if let Some(list) = list {
+            export.add_snapshots(list).unwrap();
+        }
+        Self::in_cluster(&export, Sources::AsJobs, host, &policy_text::read(present).unwrap())
+    }
+
+    fn in_cluster(export: &Export, mode: Sources, host: &str, present: &Layer) -> Self {
         let mut layers = Layers::default();
         let mut findings = Vec::new();
-        for converted in convert(&Export::parse(&export.to_string()).unwrap(), mode) {
+        for mut converted in convert(export, mode, present) {
+            if converted.host.is_none() {
+                converted.keep_present(present.clone());
+            }
             let layer = policy_text::read(&render(&converted).unwrap()).unwrap();
             match converted.host.as_deref() {
                 None => layers.layers.push((Selector::Cluster, layer)),
-                Some("web") => layers.layers.push((Selector::Tag("web".into()), layer)),
+                Some(name) if name == host => layers.layers.push((Selector::Tag(host.into()), layer)),
                 Some(_) => {}
             }
             findings
@@ -40,6 +62,15 @@ impl Outcome {
 
     fn field(&self, name: &str) -> String {
         self.layers.resolve().texts(name).join(",")
+    }
+
+    /// The name of each job that has sources, with its values of these fields.
+    fn jobs(&self, fields: &[&str]) -> Vec<String> {
+        let describe = |job: control::policy::Job| {
+            let values = fields.iter().map(|name| job.layers.resolve().texts(name).join(","));
+            format!("{} {}", job.name, Vec::from_iter(values).join(" "))
+        };
+        self.layers.jobs().into_iter().map(describe).collect()
     }
 
     fn at(&self, path: &str) -> Resolved {
@@ -82,10 +113,48 @@ fn the_policy_of_a_new_repository_converts_without_unsupported_settings() {
         "upload": { "maxParallelSnapshots": 1, "parallelUploadAboveSize": 2_147_483_648_u64 }
     }}));
     let fields = ["keep_last", "keep_hourly", "keep_yearly", "ignore_file_names", "file_errors", "schedule"];
-    assert_eq!(fields.map(|name| outcome.field(name)), ["10", "48", "3", ".kopiaignore", "fail", "daily"]);
-    assert_eq!(outcome.findings.len(), 2, "{:#?}", outcome.findings);
+    assert_eq!(fields.map(|name| outcome.field(name)), ["10", "48", "3", ".kopiaignore", "warn", "daily"]);
+    assert_eq!(outcome.findings.len(), 4, "{:#?}", outcome.findings);
     outcome.reports("(global) scheduling: There is no schedule");
     outcome.reports("(global) sources");
+    outcome.reports("(global) errorHandling.ignoreFileErrors");
+}
+
+#[test]
+fn each_listed_source_keeps_its_schedule_and_the_cluster_its_settings() {
+    let present = "keep_within = '2d'\nkeep_daily = 14\nfs_snapshot = 'auto'\nexclude.add = ['/store']";
+    let list = recorded!("jobs/list.json");
+    let web = Outcome::of_recording(recorded!("jobs/policies.json"), Some(list), "web1", present);
+    assert_eq!(
+        web.jobs(&["sources", "schedule", "keep_daily", "keep_within", "fs_snapshot"]),
+        [
+            "books /srv/books every 1h 7 2d auto",
+            "conf /srv/conf every 1h 7 2d auto",
+            "files /srv/pg/files every 1h 30 2d auto"
+        ]
+    );
+    assert_eq!(web.field("schedule"), "every 1h");
+
+    let fleet = Outcome::of_recording(recorded!("fleet-policies.json"), Some(list), "web1", present);
+    assert_eq!(fleet.field("sources"), "/srv/books,/srv/conf,/srv/pg/files");
+    fleet.reports("root@web1:/srv/www sources: Kopia has no snapshot of this path");
+    for path in ["/store/pack", "/srv/conf/a.log", "/srv/conf/cache/a"] {
+        assert!(fleet.excludes(if path.starts_with("/srv") { "/srv/conf" } else { "/" }, path), "{path}");
+    }
+}
+
+#[test]
+fn a_dump_from_standard_input_is_no_source_and_leaves_the_schedule_alone() {
+    let convert = |list: Option<&str>| Outcome::of_recording(recorded!("dump/policies.json"), list, "db1", "");
+    let list = recorded!("dump/list.json");
+    let both = convert(Some(list));
+    assert_eq!(both.jobs(&["sources", "schedule"]), ["main /srv/pg/files every 4h"]);
+    both.reports("root@db1:/srv/dumps/shop sources: It was read from standard input");
+    assert_eq!(convert(None).field("schedule"), "every 4h");
+
+    let only_dump = json!([serde_json::from_str::<Value>(list).unwrap()[0]]).to_string();
+    let alone = convert(Some(&only_dump));
+    assert_eq!([alone.field("sources"), alone.field("schedule")], ["", "manual"]);
 }
 
 #[test]
@@ -123,7 +192,6 @@ fn the_schedules_of_a_host_are_combined() {
     assert_eq!(outcome.field("sources"), "/etc,/srv");
     outcome.reports("root@web:/srv scheduling: \"cron 0 0 L * *\" was left out");
     outcome.reports("root@web:/dump scheduling.manual");
-    outcome.reports("@web sources: Only the paths");
     let manual = Outcome::of(&json!({ "root@web:/etc": { "scheduling": { "manual": true } } }));
     assert_eq!([manual.field("schedule"), manual.field("sources")], ["manual", "/etc"]);
     manual.reports("root@web:/etc scheduling.manual: Manual backups are never reported as late");
@@ -142,12 +210,8 @@ fn paths_with_the_same_schedule_and_retention_become_one_job() {
         "root@web:/mnt/etc": { "scheduling": { "manual": true } },
     });
     let outcome = Outcome::with(&export, Sources::AsJobs);
-    let describe = |job: control::policy::Job| {
-        let fields = ["sources", "schedule", "keep_daily", "keep_yearly"];
-        format!("{} {}", job.name, fields.map(|name| job.layers.resolve().texts(name).join(",")).join(" "))
-    };
     assert_eq!(
-        Vec::from_iter(outcome.layers.jobs().into_iter().map(describe)),
+        outcome.jobs(&["sources", "schedule", "keep_daily", "keep_yearly"]),
         [
             "etc /etc,/etc/ssh 02:00 7 3",
             "etc-2 /mnt/etc manual 7 3",
@@ -177,7 +241,7 @@ fn ignore_rules_are_anchored_at_their_source_and_replace_inherited_ones() {
     let outcome = Outcome::of(&json!({
         "(global)": { "files": { "ignore": ["*.tmp", "/build"] } },
         "root@web:/srv/a [1]": {},
-        "root@web:/home": { "files": { "ignore": ["*.iso", "!keep.iso", "ada/junk", "{a,b}", "#*"] } },
+        "root@web:/home": { "files": { "ignore": ["*.iso", "!keep.iso", "ada/junk", "{a,b}", "#*", "**/home/**", "[^x]y"] } },
         "root@web:/home/bob": { "files": { "ignore": ["bob", "/mail"], "maxFileSize": 1000 } },
     }));
     for (source, path, is_excluded) in [
@@ -193,6 +257,9 @@ fn ignore_rules_are_anchored_at_their_source_and_replace_inherited_ones() {
         ("/home", "/home/a", false),
         ("/home", "/home/{a,b}", true),
         ("/home", "/home/#draft#", true),
+        ("/home", "/home/ada/home/x", true),
+        ("/home", "/home/xy", true),
+        ("/home", "/home/zy", false),
         ("/home", "/home/bob/letter", false),
         ("/home", "/home/bob/x/bob", true),
         ("/home", "/home/bob/mail/x", true),

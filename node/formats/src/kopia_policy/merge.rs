@@ -1,0 +1,36 @@
+//! Adds a converted policy to the one that the cluster has, because `policy apply` replaces whole policies.
+
+use protocol::record::{Layer, Value};
+
+use super::convert::{Converted, Settings};
+
+impl Converted {
+    /// Takes over the present settings. A converted value wins unless the present one is fixed, and lists are joined.
+    pub fn keep_present(&mut self, present: Layer) {
+        merge(&mut self.layer.settings, present.settings);
+        for (path, settings) in present.paths {
+            merge(self.layer.paths.entry(path).or_default(), settings);
+        }
+    }
+}
+
+fn merge(converted: &mut Settings, present: Settings) {
+    for (name, mut setting) in present {
+        match (&mut setting.value, converted.remove(&name).map(|it| it.value)) {
+            (Value::List { replace, remove, add }, Some(Value::List { replace: clears, remove: less, add: more })) => {
+                *replace |= clears;
+                append(remove, less);
+                append(add, more);
+            }
+            (value, Some(new_value)) if !setting.fixed => *value = new_value,
+            _ => {}
+        }
+        converted.insert(name, setting);
+    }
+}
+
+/// Appends items in their order, which matters for patterns, and without repetitions.
+fn append(list: &mut Vec<String>, items: Vec<String>) {
+    list.retain(|item| !items.contains(item));
+    list.extend(items);
+}
