@@ -5,6 +5,7 @@ mod at_a_terminal;
 mod erasing;
 mod jobs;
 mod links;
+mod migrating;
 mod policy_reference;
 mod recipes;
 mod reference;

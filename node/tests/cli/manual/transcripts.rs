@@ -255,6 +255,7 @@ fn every_page_with_a_transcript_is_run() {
                 super::recipes::REBUILDS,
                 super::jobs::PAGE,
                 super::erasing::PAGE,
+                super::migrating::PAGE,
                 QUICK_START,
                 DRILL,
             ])
