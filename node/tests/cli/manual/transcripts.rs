@@ -25,9 +25,8 @@ use crate::support::{
 };
 
 /// The pages with transcripts. Each continues with the cluster that the previous one leaves.
-const PAGES: [&str; 15] = [
+const PAGES: [&str; 14] = [
     "docs/install-reference.md",
-    "docs/getting-started.md",
     "docs/backup.md",
     "docs/restore.md",
     "docs/policies.md",
