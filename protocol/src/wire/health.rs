@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{Health, NodeStatus};
 use crate::{
     codec::{self, extensions::Extensions},
-    ids::{ClientId, RepositoryId},
+    ids::{ClientId, Hash, RepositoryId},
     record::Storage,
     replicated::{Cause, CopyShortfall, HealthIssue},
     time::UnixMillis,
@@ -146,6 +146,22 @@ impl NodeStatus {
     const STORAGES_BYTES_MAX: usize = 32 << 10;
     const HAS_ALERT_TARGET: u32 = 20;
     const ACKNOWLEDGING: u32 = 22;
+    const TARGETS: u32 = 24;
+    /// An eighth of what the extensions of a status may hold.
+    const TARGETS_MAX: usize = 256;
+
+    /// The `Target::id_of` each alert target. None from an older program, or if there are very many.
+    pub fn target_ids(&self) -> Option<Vec<Hash>> {
+        self.more.read("status", Self::TARGETS).ok().flatten()
+    }
+
+    /// The same status, with the ids of the alert targets if they fit.
+    pub fn with_target_ids(mut self, ids: &[Hash]) -> Self {
+        if ids.len() <= Self::TARGETS_MAX {
+            self.more.set(Self::TARGETS, &ids);
+        }
+        self
+    }
 
     /// The voters that have recently acknowledged this orchestrator's leader. None from an older program.
     pub fn acknowledging(&self) -> Option<BTreeSet<u64>> {

@@ -253,6 +253,8 @@ pub fn status(context: &Context) -> wire::NodeStatus {
         voter: log.voters.contains(&other.id()),
     };
     let stored_domains = || ledger.reuses().filter(|((repository, _), _)| !records.is_storage_removed(repository));
+    let target_ids: Vec<_> =
+        records.targets().map(|(target, _)| protocol::record::Target::id_of(&target.name)).collect();
 
     wire::NodeStatus {
         node: context.me,
@@ -281,6 +283,7 @@ pub fn status(context: &Context) -> wire::NodeStatus {
     .with_acknowledging(&quorum.acknowledging)
     .with_storages(storages)
     .with_alert_target(records.has_alert_target())
+    .with_target_ids(&target_ids)
     .with_health_issues(&own_issues)
     .with_records_backed_up(*context.records_backed_up.read())
 }

@@ -24,9 +24,10 @@ use node_session::{
 };
 use protocol::{
     failure::{Code, Failure},
+    ids::Hash,
     job::JobName,
-    record::{Layer, Selector, Value as Given},
-    wire::ClientStatus,
+    record::{Layer, Selector, Target, Value as Given},
+    wire::{self, ClientStatus},
 };
 use repo::Rules;
 use schemars::JsonSchema;
@@ -54,7 +55,7 @@ pub struct AmendArgs {
 #[derive(Serialize, JsonSchema)]
 pub struct AmendReport {
     acted: bool,
-    /// Whether `changes` has any item.
+    /// Whether `changes` has any item, or `policy apply` has left a difference.
     differs: bool,
     number: u64,
     changes: Vec<Difference>,
@@ -91,6 +92,8 @@ pub struct Amendment<'a> {
     is_dry: bool,
     /// Resolves the names in selectors.
     pub names: Names<'a>,
+    /// Whether the policies differ from what was asked for in a way that this change cannot remove.
+    pub(super) leaves_drift: bool,
     known: Known,
 }
 
@@ -98,7 +101,8 @@ pub struct Amendment<'a> {
 struct Known {
     /// The storages and domains.
     records: RecordSet,
-    targets: Vec<String>,
+    /// The ids of the alert targets.
+    targets: Vec<Hash>,
 }
 
 impl<'a> Amendment<'a> {
@@ -113,8 +117,15 @@ impl<'a> Amendment<'a> {
     /// Starts a change or a dry run, without checking for a quorum.
     pub async fn new(session: &'a OperatorSession, message: &'a str, is_dry: bool) -> Result<Self, CliError> {
         let records = session.operator.storages_and_domains().await?;
-        let targets = session.operator.targets().await?.into_iter().map(|target| target.name).collect();
-        Ok(Self { session, message, is_dry, names: Names::new(session), known: Known { records, targets } })
+        // Viewers and operators may make a plan, but cannot read the targets' records. An owner, who sees no policies
+        // and would get a wrong plan, is refused here.
+        let reported = if is_dry { session.operator.call(wire::Status {}).await?.target_ids() } else { None };
+        let targets = match reported {
+            Some(ids) => ids,
+            None => session.operator.targets().await?.iter().map(|target| Target::id_of(&target.name)).collect(),
+        };
+        let known = Known { records, targets };
+        Ok(Self { session, message, is_dry, names: Names::new(session), leaves_drift: false, known })
     }
 
     /// Applies `change` to the policy of `who`, and prints the outcome.
@@ -225,11 +236,14 @@ impl<'a> Amendment<'a> {
         let is_dry = self.is_dry;
         let Outcome { number, changes, consequences } =
             outcome.map_err(|failure| if is_dry { failure.into() } else { repeat(failure) })?;
-        let differs = !changes.is_empty();
-        let acted = differs && !is_dry;
+        let differs = !changes.is_empty() || self.leaves_drift;
+        let acted = !changes.is_empty() && !is_dry;
         let report = AmendReport { acted, differs, number, changes, consequences: consequences.report() };
         let affected = report.consequences.clients;
         output.result(&report, || {
+            if report.changes.is_empty() && differs {
+                return "Nothing was changed, but the policies differ from the files.".into();
+            }
             if report.changes.is_empty() {
                 return "The policies already have these settings; nothing was changed.".into();
             }
@@ -273,7 +287,7 @@ fn check(before: &Policies, after: &Policies, known: &Known, clients: &[ClientSt
         }
         let named_before = BTreeSet::from_iter(notified(before.get(selector)));
         let mut new = notified(Some(layer)).iter().filter(|name| *name != "*" && !named_before.contains(name));
-        if let Some(name) = new.find(|name| !known.targets.contains(name)) {
+        if let Some(name) = new.find(|name| !known.targets.contains(&Target::id_of(name))) {
             return Err(Failure::not_found(format!(
                 "there is no target {name:?}: {} lists the alert targets",
                 command!("nuthatch alert targets").as_written()

@@ -6,23 +6,23 @@ use std::{
 };
 
 use control::policy::{self, Policies};
-use node_host::{human, text};
+use node_host::human;
 use node_session::{
-    command,
-    error::{CliError, ErrorCode, Exit},
+    error::{CliError, Exit},
     lookup::{choose, choose::Preview, selectors::Names},
     options::args::HomeArgs,
     render::policy_text,
     session::OperatorSession,
     terminal::{input, json_help, output::Output},
 };
-use protocol::{failure::Failure, ids::ClientId, record::Selector};
+use protocol::failure::Failure;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
     amendment::{AmendArgs, AmendReport, Amendment},
     consequences::warn,
+    plan::{Unapplied, plan},
 };
 
 /// Replace all policies with the files in a directory.
@@ -31,7 +31,8 @@ use super::{
 /// export`. All files are applied as one revision. A policy that has no file is removed, which requires --yes.
 ///
 /// A file for a machine that has not enrolled is checked and skipped, with a warning. While there is such a file, no
-/// machine's policy is removed.
+/// machine's policy is removed. If a new machine has taken the name of a revoked one, it gets the file, and the revoked
+/// machine keeps its policy.
 #[derive(Debug, clap::Args)]
 #[command(after_long_help = json_help::with_keys::<ApplyReport>("\
 Examples:
@@ -43,7 +44,7 @@ pub struct ApplyArgs {
     /// Remove the policies that have no file in the directory.
     #[arg(long)]
     yes: bool,
-    /// With --dry-run, exit with 1 if applying the files would change anything.
+    /// With --dry-run, exit with 1 if the policies differ from the files.
     #[arg(long, requires = "dry_run")]
     exit_code: bool,
     #[command(flatten)]
@@ -57,15 +58,6 @@ struct ApplyReport {
     amended: AmendReport,
     #[serde(flatten)]
     unapplied: Unapplied,
-}
-
-/// The parts of a directory that are not applied, as selectors.
-#[derive(Serialize, JsonSchema)]
-struct Unapplied {
-    /// The files that were skipped, because no machine has their name.
-    not_enrolled: Vec<String>,
-    /// The policies of machines that stay although they have no file.
-    kept: Vec<String>,
 }
 
 /// Write all policies to a directory, one TOML file each.
@@ -160,86 +152,17 @@ pub async fn apply(args: ApplyArgs, output: Output) -> Result<Exit, CliError> {
     OperatorSession::with(&args.amend.home, async |session| apply_files(session, &args, output).await).await
 }
 
-/// Reads the policy files. Returns their policies, and the selectors that name no enrolled machine.
-async fn read_files(
-    files: Vec<(PathBuf, String)>,
-    names: &Names<'_>,
-    before: &Policies,
-) -> Result<(Policies, Vec<String>), CliError> {
-    let mut policies = Policies::new();
-    let mut not_enrolled = Vec::new();
-    for (path, who) in files {
-        let wrong = |why: String| CliError::invalid(format!("{}: {why}", path.display()));
-        let layer = policy_text::read(&input::read_list(&path)?).map_err(wrong)?;
-        let selector = match names.parse(&who).await {
-            Ok(selector) => selector,
-            Err(error) if error.code == ErrorCode::NotFound && who.starts_with("client:") => {
-                // A mistake in the file must not wait for the day on which the machine enrolls.
-                policy::check(&Selector::Client(ClientId([0; 16])), &layer, None).map_err(wrong)?;
-                not_enrolled.push(who);
-                continue;
-            }
-            Err(error) => return Err(wrong(error.message)),
-        };
-        policy::check(&selector, &layer, before.get(&selector)).map_err(wrong)?;
-        if policies.insert(selector, layer).is_some() {
-            return Err(wrong("another file defines the same policy".into()));
-        }
-    }
-    Ok((policies, not_enrolled))
-}
-
-/// Adds the current policies of the machines that have no file, and returns their selectors.
-async fn keep_client_policies(policies: &mut Policies, before: &Policies, names: &Names<'_>) -> Vec<String> {
-    let mut kept = Vec::new();
-    for (selector, layer) in before {
-        if matches!(selector, Selector::Client(_)) && !policies.contains_key(selector) {
-            policies.insert(selector.clone(), layer.clone());
-            kept.push(names.show(selector).await);
-        }
-    }
-    kept
-}
-
-impl Unapplied {
-    fn print(&self, dir: &Path, output: Output) {
-        output.attach("not_enrolled", self.not_enrolled.clone().into());
-        output.attach("kept", self.kept.clone().into());
-        for who in &self.not_enrolled {
-            output.note_verbatim(&format!(
-                "Warning: {} was skipped, because no machine has that name. Apply the directory again once the \
-                 machine has enrolled.",
-                text::safe_path(&dir.join(file_of(who)))
-            ));
-        }
-        for who in &self.kept {
-            output.note(&format!(
-                "Warning: {} has no file, but its policy stays, because a skipped file may be meant for that machine. \
-                 To remove the policy, run {}.",
-                text::safe(who),
-                command!("nuthatch policy set {} --clear", who)
-            ));
-        }
-    }
-}
-
 /// Applies the directory as one revision. Without `--yes` or `--dry-run`, it fails if that would remove a policy.
 async fn apply_files(session: &OperatorSession, args: &ApplyArgs, output: Output) -> Result<Exit, CliError> {
     let mut skipped = Vec::new();
     let files = files_in(&args.dir, &mut skipped)?;
-    let amendment = Amendment::begin(session, &args.amend).await?;
+    let mut amendment = Amendment::begin(session, &args.amend).await?;
     warn(&skipped, output);
     // If the current policies cannot be read, they are lost, and applying the files repairs that.
     let before = session.operator.policies().await.unwrap_or_default().1;
-    let (mut policies, not_enrolled) = read_files(files, &amendment.names, &before).await?;
-
-    // The file of a machine that was renamed looks like that of a future one. It must not cost the machine its policy.
-    let kept = if not_enrolled.is_empty() {
-        Vec::new()
-    } else {
-        keep_client_policies(&mut policies, &before, &amendment.names).await
-    };
-    Unapplied { not_enrolled, kept }.print(&args.dir, output);
+    let (policies, unapplied) = plan(files, &amendment.names, &before).await?;
+    unapplied.print(&args.dir, output);
+    amendment.leaves_drift = unapplied.is_drift();
 
     if args.yes || args.amend.dry_run {
         policy::check_job_names(&before, &policies).map_err(CliError::invalid)?;

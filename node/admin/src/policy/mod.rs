@@ -11,6 +11,7 @@ mod fields;
 pub mod history;
 mod import_kopia;
 mod list;
+mod plan;
 mod set;
 pub mod tag;
 mod test_path;

@@ -3,6 +3,7 @@
 use control::policy::Change;
 use node_session::{
     error::{CliError, Exit},
+    lookup::clients,
     options::value_parsers::label,
     session::OperatorSession,
     terminal::{json_help, output::Output},
@@ -43,7 +44,12 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     };
     OperatorSession::with(&args.amend.home, async |session| {
         let amendment = Amendment::begin(session, &args.amend).await?;
-        amendment.of_one(&amendment.names.parse(&format!("client:{}", args.client)).await?, change, output).await
+        let selector = amendment.names.parse(&format!("client:{}", args.client)).await?;
+        if let Err(reused) = clients::only_among(amendment.names.clients().await?, &args.client) {
+            let advice = "This changes the current one. To tag the revoked one, give its id.";
+            output.note_verbatim(&format!("Warning: {}. {advice}", reused.message));
+        }
+        amendment.of_one(&selector, change, output).await
     })
     .await?;
     Ok(Exit::Success)

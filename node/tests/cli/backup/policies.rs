@@ -263,10 +263,29 @@ fn apply_reports_differences_to_a_script_and_skips_machines_that_have_not_enroll
 
     fleet.operator(&["client", "rename", "later", "desk"]).well();
     let applied = apply(&["--yes"]).well();
-    assert_eq!((&applied["differs"], &applied["kept"]), (&json!(false), &json!(["client:desk"])));
+    assert_eq!((&applied["differs"], &applied["kept"]), (&json!(true), &json!(["client:desk"])));
     assert!(applied["notes"].to_string().contains("nuthatch policy set client:desk --clear"), "{applied}");
+    assert_eq!(compare(), (1, Some(true)), "a policy that is in no file");
     fleet.set("client:desk", &["--clear"]);
     assert_eq!(apply(&[]).well()["kept"], json!([]));
+
+    // A successor gets the file, and the revoked machine keeps its policy.
+    let policies = || fleet.operator(&["policy", "export", &fleet.file("exported"), "--yes"]).well()["files"].clone();
+    let enroll_desk = |dir: &str| fleet.typing(dir, &["enroll", "--name", "desk"], &fleet.token(&[])).well();
+    fs::rename(fleet.path("git/client/later.toml"), fleet.path("git/client/desk.toml")).unwrap();
+    apply(&[]).well();
+    fleet.operator(&["client", "revoke", "desk", "--yes"]).well();
+    enroll_desk("successor");
+    apply(&[]).well();
+    assert_eq!(policies().as_array().unwrap().len(), 3);
+    assert_eq!(compare(), (0, Some(false)));
+
+    // A namesake neither fails the command nor gets the file. The revoked machine's policy now differs from it.
+    enroll_desk("namesake");
+    put(&fleet.path("git/client/desk.toml"), "nice = 4");
+    let applied = apply(&[]).well();
+    assert_eq!(["changes", "kept", "ambiguous"].map(|key| applied[key].as_array().unwrap().len()), [1, 1, 0]);
+    assert_eq!(compare(), (1, Some(true)));
 
     put(&fleet.path("git/domain/absent.toml"), "nice = 3");
     apply(&[]).fails(1, "invalid", &["absent.toml"]);

@@ -40,6 +40,8 @@ fn each_role_has_only_its_permissions_and_sees_no_secret() {
         ("order back-up client:a --wait 2m", [false, true, true]),
         ("order pause cluster --wait 0s", [false, true, false]),
         ("policy set cluster nice=1", [false; 3]),
+        ("policy set cluster notify=chat --dry-run", [true, true, false]),
+        ("policy set cluster notify=typo --dry-run", [false; 3]),
         ("alert targets", [false; 3]),
         ("audit", [false; 3]),
         ("client revoke a --yes", [false; 3]),

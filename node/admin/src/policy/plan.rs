@@ -1,0 +1,174 @@
+//! Decides which policy each file of `policy apply` stands for.
+//!
+//! Invariant: a machine keeps its policy while some file may have been written for it. A file names a machine, but
+//! names are changed, reused and shared, and the loss of a policy can make snapshots expire.
+
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
+
+use control::policy::{self, Policies};
+use node_host::text;
+use node_session::{
+    command,
+    error::{CliError, ErrorCode},
+    lookup::selectors::Names,
+    render::policy_text,
+    terminal::{input, output::Output},
+};
+use protocol::{
+    ids::ClientId,
+    record::{Layer, Selector},
+    wire::ClientStatus,
+};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::directory::file_of;
+
+/// The parts of a directory that are not applied, as selectors.
+#[derive(Default, Serialize, JsonSchema)]
+pub(super) struct Unapplied {
+    /// The files that were skipped, because no machine has their name.
+    not_enrolled: Vec<String>,
+    /// The files that were skipped, because several machines have their name.
+    ambiguous: Vec<String>,
+    /// The policies of machines that stay although no file has their settings.
+    kept: Vec<String>,
+}
+
+/// Reads the policy files, each with its selector. Returns the policies that are to replace those from `before`.
+pub(super) async fn plan(
+    files: Vec<(PathBuf, String)>,
+    names: &Names<'_>,
+    before: &Policies,
+) -> Result<(Policies, Unapplied), CliError> {
+    let mut policies = Policies::new();
+    let mut unapplied = Unapplied::default();
+    let mut client_files = BTreeMap::new();
+    let mut shared_names = Vec::new();
+    for (path, who) in files {
+        let wrong = |why: String| CliError::invalid(format!("{}: {why}", path.display()));
+        let layer = policy_text::read(&input::read_list(&path)?).map_err(wrong)?;
+        let machine = who.strip_prefix("client:");
+        if let Some(name) = machine {
+            client_files.insert(name.to_owned(), layer.clone());
+        }
+        let selector = match (names.parse(&who).await, machine) {
+            (Ok(selector), _) => selector,
+            (Err(error), Some(name)) if matches!(error.code, ErrorCode::NotFound | ErrorCode::Invalid) => {
+                // A mistake in the file must not wait for the day on which it finds its machine.
+                policy::check(&Selector::Client(ClientId([0; 16])), &layer, None).map_err(wrong)?;
+                if error.code == ErrorCode::NotFound {
+                    unapplied.not_enrolled.push(who.clone());
+                } else {
+                    shared_names.push((name.to_owned(), layer));
+                }
+                continue;
+            }
+            (Err(error), _) => return Err(wrong(error.message)),
+        };
+        policy::check(&selector, &layer, before.get(&selector)).map_err(wrong)?;
+        if policies.insert(selector, layer).is_some() {
+            return Err(wrong("another file defines the same policy".into()));
+        }
+    }
+
+    if !client_files.is_empty() || before.keys().any(|selector| matches!(selector, Selector::Client(_))) {
+        let clients = names.clients().await?;
+        for (name, layer) in shared_names {
+            if let Some(selector) = only_holder(&name, clients, before, &policies) {
+                policies.insert(selector, layer);
+            } else {
+                unapplied.ambiguous.push(format!("client:{name}"));
+            }
+        }
+        // The file of a machine that was renamed looks like that of a future one.
+        let keeps_all = !unapplied.not_enrolled.is_empty();
+        for selector in keep_policies(&mut policies, before, clients, &client_files, keeps_all) {
+            unapplied.kept.push(names.show(&selector).await);
+        }
+    }
+    Ok((policies, unapplied))
+}
+
+/// The one machine of this name that has a policy, and no file under its id. A newcomer does not get its namesake's file.
+fn only_holder(name: &str, clients: &[ClientStatus], before: &Policies, planned: &Policies) -> Option<Selector> {
+    let mut namesakes: Vec<&ClientStatus> = clients.iter().filter(|client| client.enrollment.name == name).collect();
+    if namesakes.iter().any(|client| !client.is_ended()) {
+        namesakes.retain(|client| !client.is_ended());
+    }
+    let selectors = namesakes.iter().map(|client| Selector::Client(client.enrollment.client));
+    let mut holders = selectors.filter(|selector| before.contains_key(selector) && !planned.contains_key(selector));
+    let holder = holders.next()?;
+    holders.next().is_none().then_some(holder)
+}
+
+/// Keeps the policy of each machine that got no file, if a file has its name or if `keeps_all` is set. Returns the kept
+/// policies that differ from such a file.
+fn keep_policies(
+    planned: &mut Policies,
+    before: &Policies,
+    clients: &[ClientStatus],
+    client_files: &BTreeMap<String, Layer>,
+    keeps_all: bool,
+) -> Vec<Selector> {
+    let mut differing = Vec::new();
+    for client in clients {
+        let selector = Selector::Client(client.enrollment.client);
+        let Some(layer) = before.get(&selector) else { continue };
+        let file = client_files.get(&client.enrollment.name);
+        let is_kept = file.is_some() || keeps_all || is_predecessor_with_data(client, clients);
+        if planned.contains_key(&selector) || !is_kept {
+            continue;
+        }
+        planned.insert(selector.clone(), layer.clone());
+        if file != Some(layer) {
+            differing.push(selector);
+        }
+    }
+    differing
+}
+
+/// Whether a revoked machine with snapshots has a namesake. Deleting the namesake's file must not end its legal hold.
+fn is_predecessor_with_data(client: &ClientStatus, clients: &[ClientStatus]) -> bool {
+    let is_successor = |other: &ClientStatus| !other.is_ended() && other.enrollment.name == client.enrollment.name;
+    client.is_ended() && client.snapshots > 0 && clients.iter().any(is_successor)
+}
+
+impl Unapplied {
+    /// Whether an enrolled machine's policy will still differ from the files.
+    pub(super) fn is_drift(&self) -> bool {
+        !self.kept.is_empty() || !self.ambiguous.is_empty()
+    }
+
+    pub(super) fn print(&self, dir: &Path, output: Output) {
+        output.attach("not_enrolled", self.not_enrolled.clone().into());
+        output.attach("ambiguous", self.ambiguous.clone().into());
+        output.attach("kept", self.kept.clone().into());
+        for who in &self.not_enrolled {
+            output.note_verbatim(&format!(
+                "Warning: {} was skipped, because no machine has that name. Apply the directory again once the \
+                 machine has enrolled.",
+                text::safe_path(&dir.join(file_of(who)))
+            ));
+        }
+        for who in &self.ambiguous {
+            output.note_verbatim(&format!(
+                "Warning: {} was skipped, because several machines have that name. Name the file after the id of one \
+                 of them.",
+                text::safe_path(&dir.join(file_of(who)))
+            ));
+        }
+        for who in &self.kept {
+            output.note(&format!(
+                "Warning: {} has no file, but its policy stays, because another file may have been written for that \
+                 machine. {} writes its file, and {} removes the policy.",
+                text::safe(who),
+                command!("nuthatch policy export"),
+                command!("nuthatch policy set {} --clear", who)
+            ));
+        }
+    }
+}
