@@ -149,7 +149,8 @@ fn cluster_issues(watchlist: &Watchlist, page: &mut Page) {
 }
 
 fn client_verdict(who: [(&str, &str); 2], verdict: &MachineVerdict, page: &mut Page) {
-    let help = "1 if the client has a complete snapshot and no critical health issue, otherwise 0.";
+    let help =
+        "1 if the client has a complete snapshot, no critical health issue and no empty last backup, otherwise 0.";
     page.gauge("client_protected", help, &who, Some(verdict.is_protected.into()));
     let help = "Time of the client's last good backup. After a sudden change, it is that of the held snapshot.";
     page.time("client_last_good_timestamp_seconds", help, &who, verdict.last_good.time());

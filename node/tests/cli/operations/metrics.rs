@@ -150,8 +150,19 @@ fn promtool_accepts_the_metrics_the_rules_and_the_dashboard() {
         .iter()
         .map(|panel| format!("  - {{ record: \"panel:p{}\", expr: {} }}\n", panel["id"], panel["targets"][0]["expr"]));
     put(&fleet.path("queries.yml"), &format!("groups:\n- name: dashboard\n  rules:\n{}", queries.collect::<String>()));
+    // A machine whose backup is empty has no critical issue. Two orchestrators report each machine.
+    let unprotected = &panels.iter().find(|panel| panel["title"] == "Not protected").unwrap()["targets"][0]["expr"];
+    let series =
+        [("empty", "one", "0"), ("empty", "two", "0"), ("good", "one", "1")].map(|(client, instance, value)| {
+            let series = format!("nuthatch_client_protected{{client={client:?}, instance={instance:?}}}");
+            serde_json::json!({ "series": series, "values": value })
+        });
+    let query = serde_json::json!({ "expr": unprotected, "exp_samples": [{ "labels": "{}", "value": 1 }] });
+    let test =
+        serde_json::json!({ "tests": [{ "interval": "1m", "input_series": series, "promql_expr_test": [query] }] });
+    put(&fleet.path("panel.yml"), &test.to_string());
     let checks = r#"promtool check metrics <"$0/orchestrator.prom" && promtool check metrics <"$0/client.prom" &&
-                    promtool check rules alerts.yml "$0/queries.yml" && promtool test rules alerts.test.yml"#;
+                    promtool check rules alerts.yml "$0/queries.yml" && promtool test rules alerts.test.yml "$0/panel.yml""#;
     let checked = run(Command::new("sh").args(["-c", checks]).arg(fleet.dir.path()).current_dir(DEPLOY));
     assert_eq!(checked.code, 0, "{checked:?}");
 }
