@@ -14,7 +14,7 @@ use node_session::{
     terminal::{json_help, output::Output},
 };
 use protocol::{
-    ids::{ClusterId, NodeId},
+    ids::{ClusterId, Hash, NodeId},
     record::{Payload, Record, Subject},
     replicated::{
         DispositionAction, PruneAction,
@@ -26,6 +26,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
+    audit_grants::granting_revisions,
     audit_wording::{History, Wording, order_details},
     person,
 };
@@ -77,6 +78,8 @@ pub struct Log {
     names: BTreeMap<NodeId, String>,
     /// The current names of clients, domains, storages and tokens, by short id.
     labels: BTreeMap<String, String>,
+    /// The details of the policy revisions that run code or hand out files, by the hash of their record.
+    revisions: BTreeMap<Hash, String>,
     entries: Vec<AuditEntry>,
 }
 
@@ -88,7 +91,9 @@ impl Log {
         let keyset = session.operator.keyset().await?.1;
         let entries = session.operator.audit().await?;
         let names = keyset.orchestrators.iter().map(|node| (node.id(), node.name.clone())).collect();
-        Ok(Self { cluster, names, labels: labels(session).await?, entries })
+        let labels = labels(session).await?;
+        let revisions = granting_revisions(session, &labels).await?;
+        Ok(Self { cluster, names, labels, revisions, entries })
     }
 
     /// The log as people read it, with one entry for each upgrade of the cluster version.
@@ -113,7 +118,13 @@ impl Log {
         let describe = |position: usize| {
             let entry = &self.entries[position];
             let history = History { cluster: &self.cluster, labels: &self.labels, earlier: &self.entries[..position] };
-            Entry { wording: history.wording(&entry.act), ..Entry::of(entry, &self.cluster, &self.names, &mut seen) }
+            let wording = match &entry.act {
+                Act::Signed { subject: Subject::Policies, hash, .. } => {
+                    self.revisions.get(hash).map(|details| Wording::new("policies changed", details.clone()))
+                }
+                act => history.wording(act),
+            };
+            Entry { wording, ..Entry::of(entry, &self.cluster, &self.names, &mut seen) }
         };
         range.map(describe).collect()
     }
@@ -264,6 +275,8 @@ impl<'a> Entry<'a> {
 
     fn json(&self, labels: &BTreeMap<String, String>) -> EntryJson<'_> {
         let signature = match &self.entry.act {
+            // Such an entry stands for no record.
+            Act::Signed { subject: Subject::Access(..), .. } => None,
             Act::Signed { author, version, hash, .. } => Some(Signature {
                 key: author.to_string(),
                 version: version.to_string(),
@@ -302,7 +315,6 @@ impl<'a> Entry<'a> {
             "target removed" => "alert target removed",
             "role given" => "role set",
             "order given" => "order sent",
-            "new keys" => "client keys replaced",
             act => act,
         };
         let details = match &self.entry.act {
@@ -314,9 +326,7 @@ impl<'a> Entry<'a> {
             Act::Signed { subject: Subject::ClientName(_), .. } => self.about.clone(),
             Act::Signed { .. } => with_name(&self.about, labels),
             // These entries have the name under which the machine enrolled.
-            Act::Separated { client, name, .. }
-            | Act::Succeeded { client, name, .. }
-            | Act::DispositionChanged { client, name, .. } => {
+            Act::DispositionChanged { client, name, .. } => {
                 let id = client.short();
                 let current = labels.get(&id).unwrap_or(name);
                 self.about.replacen(&format!("{name} ({id})"), &format!("{current} ({id})"), 1)

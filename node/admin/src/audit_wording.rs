@@ -4,13 +4,15 @@
 
 use std::collections::BTreeMap;
 
-use control::orders;
+use control::{orders, report::weekly};
 use node_host::human;
 use protocol::{
     ids::{ClientId, ClusterId, PublicKey, TokenId},
-    record::{Domain, Location, Order, Payload, Record, Selector, Storage, StorageFlag, Subject, Task, TokenTerms},
+    record::{Channel, Location, Order, Payload, Record, Selector, Storage, StorageFlag, Subject, Task, TokenTerms},
     replicated::audit::{Act, AuditEntry},
 };
+
+use super::audit_grants::{escrow_change, keyset_change, whole_keyset};
 
 /// The words for one entry.
 #[derive(Debug, Clone)]
@@ -22,8 +24,15 @@ pub struct Wording {
 }
 
 impl Wording {
-    fn new(action: &'static str, details: String) -> Self {
+    pub(super) fn new(action: &'static str, details: String) -> Self {
         Self { who: None, action, details }
+    }
+
+    /// Several changes in one entry. The first gives the action, and the details list all of them.
+    pub(super) fn joined(changes: Vec<Self>) -> Option<Self> {
+        let action = changes.first()?.action;
+        let details: Vec<String> = changes.into_iter().map(|change| change.details).collect();
+        Some(Self::new(action, details.join("; ")))
     }
 }
 
@@ -41,9 +50,15 @@ impl History<'_> {
     pub fn wording(&self, act: &Act) -> Option<Wording> {
         match act {
             Act::Signed { subject: Subject::Reader(client), author, .. } => self.of_reader(client, author),
+            Act::Signed { subject: subject @ Subject::Access(client, change), .. } => {
+                Some(Wording::new(weekly::action(subject), self.of_access(client, *change)))
+            }
             Act::Signed {
                 subject:
                     Subject::Storage(_)
+                    | Subject::Keyset
+                    | Subject::Person(_)
+                    | Subject::Target(_)
                     | Subject::Domain(_)
                     | Subject::Token(_)
                     | Subject::EscrowExport
@@ -51,7 +66,12 @@ impl History<'_> {
                     | Subject::Order(_),
                 ..
             } => self.of_payload(&self.payload(act)?),
-            Act::Succeeded { client, new_kit: true, .. } => self.of_replacement(client),
+            Act::Separated { from, client, .. } => {
+                let details =
+                    format!("{} from {}, whose earlier snapshots it may read", self.client(client), self.client(from));
+                Some(Wording::new("client separated", details))
+            }
+            Act::Succeeded { client, new_kit, .. } => Some(self.of_replacement(client, *new_kit)),
             _ => None,
         }
     }
@@ -64,7 +84,18 @@ impl History<'_> {
         match (payload, &previous) {
             (Payload::Storage(storage), Some(Payload::Storage(before))) => storage_change(before, storage),
             (Payload::Storage(storage), _) => storage.has_locations().then(|| all_locations(storage)),
-            (Payload::Domain(domain), Some(Payload::Domain(before))) => escrow_change(before, domain),
+            (Payload::Domain(domain), Some(Payload::Domain(before))) => escrow_change(Some(before), domain),
+            (Payload::Domain(domain), _) => escrow_change(None, domain),
+            (Payload::Keyset(keyset), Some(Payload::Keyset(before))) => keyset_change(before, keyset),
+            (Payload::Keyset(keyset), _) => whole_keyset(keyset),
+            (Payload::Person(person), _) => self.of_person(person),
+            (Payload::Target(target), _) => {
+                let Some(Channel::Command(hook)) = &target.channel else { return None };
+                Some(Wording::new(
+                    "alert target saved",
+                    format!("{} runs the hook {hook} on the orchestrators", target.name),
+                ))
+            }
             (Payload::Token(terms), None) => self.of_recovery_token(terms),
             // The removal of an admin signs that admin's records again.
             (Payload::EscrowExport(_), _) if is_repeated => {
@@ -76,7 +107,10 @@ impl History<'_> {
             }
             (Payload::EscrowExport(export), _) => {
                 let whose = export.client.map_or("all machines that use escrow".into(), |client| self.client(&client));
-                Some(Wording::new("escrow used", format!("exported the escrowed keys of {whose}")))
+                Some(Wording::new(
+                    "escrow used",
+                    format!("exported the escrowed keys of {whose}, with which the escrow key reads the backups"),
+                ))
             }
             (Payload::ReleasedHolds(released), _) => {
                 let part = if released.series().is_empty() { "" } else { "one series of " };
@@ -91,7 +125,11 @@ impl History<'_> {
                 let Selector::Client(client) = &order.to else { return None };
                 let source = order.restore_source()?;
                 let path = String::from_utf8_lossy(&source.path.0);
-                let details = format!("{path} from the snapshot {} of {}", source.snapshot, self.client(client));
+                let details = format!(
+                    "{path} from the snapshot {} of {}, onto that machine",
+                    source.snapshot,
+                    self.client(client)
+                );
                 Some(Wording::new("restore ordered", details))
             }
             _ => None,
@@ -100,12 +138,14 @@ impl History<'_> {
 
     fn of_recovery_token(&self, terms: &TokenTerms) -> Option<Wording> {
         let recovery = terms.recovery()?;
-        let right = if recovery.may_replace { "replace" } else { "read" };
+        let right =
+            if recovery.may_replace { "replace the keys and read the backups of" } else { "read the backups of" };
         let details = format!(
-            "{} ({}) may {right} {}, together with its kit or its escrowed keys",
+            "{} ({}) may {right} {} until {}, together with its kit or its escrowed keys",
             terms.name,
             terms.token.short(),
-            self.client(&recovery.client)
+            self.client(&recovery.client),
+            human::time(terms.expires)
         );
         Some(Wording::new("recovery token created", details))
     }
@@ -123,8 +163,8 @@ impl History<'_> {
     }
 
     /// Describes a replacement of a client's keys. The entry does not say which recovery token was used, so this names
-    /// the newest one that could have been, or returns `None` if there is none.
-    fn of_replacement(&self, client: &ClientId) -> Option<Wording> {
+    /// the newest one that could have been.
+    fn of_replacement(&self, client: &ClientId, has_new_kit: bool) -> Wording {
         let is_after_last_replacement =
             |act: &&Act| !matches!(act, Act::Succeeded { client: earlier, .. } if earlier == client);
         let mut since_last = self.earlier.iter().rev().map(|entry| &entry.act).take_while(is_after_last_replacement);
@@ -133,9 +173,14 @@ impl History<'_> {
             let Payload::Token(terms) = self.payload(act)? else { return None };
             let recovery = terms.recovery()?;
             let may_replace = recovery.may_replace && recovery.client == *client;
-            may_replace.then(|| format!("{name} had allowed this with the recovery token {}", token.short()))
-        })?;
-        Some(Wording::new("client keys replaced", format!("{}, and a new kit; {allowed}", self.client(client))))
+            may_replace.then(|| format!("; {name} had allowed this with the recovery token {}", token.short()))
+        });
+        let kit = if has_new_kit { format!(", and a new kit{}", allowed.unwrap_or_default()) } else { String::new() };
+        let details = format!(
+            "{}{kit}; the machine with the new keys may read all its backups, and its shares have ended",
+            self.client(client)
+        );
+        Wording::new("client keys replaced", details)
     }
 
     /// The payload of the last entry about a subject, if the log has kept its record.
@@ -150,40 +195,30 @@ impl History<'_> {
         Record::open(signed.clone(), self.cluster).ok().map(|record| record.payload().clone())
     }
 
-    fn client(&self, client: &ClientId) -> String {
+    pub(super) fn client(&self, client: &ClientId) -> String {
         let id = client.short();
         self.labels.get(&id).map_or_else(|| id.clone(), |name| format!("{name} ({id})"))
     }
 }
 
-/// The machines that an order selects, and the end of a pause. `labels` has names by short id.
-pub fn order_details(order: &Order, labels: &BTreeMap<String, String>) -> String {
+/// The machines that a selector stands for. `labels` has names by short id.
+pub(super) fn selected(selector: &Selector, labels: &BTreeMap<String, String>) -> String {
     let named = |id: String| labels.get(&id).map_or_else(|| id.clone(), |name| format!("{name} ({id})"));
-    let machines = match &order.to {
+    match selector {
         Selector::Cluster => "all machines".into(),
         Selector::Tag(tag) => format!("tag:{tag}"),
         Selector::Domain(domain) => format!("the domain {}", named(domain.short())),
         Selector::Client(client) => named(client.short()),
-    };
+    }
+}
+
+/// The machines that an order selects, and the end of a pause.
+pub fn order_details(order: &Order, labels: &BTreeMap<String, String>) -> String {
+    let machines = selected(&order.to, labels);
     match order.task {
         Task::Pause(until) => format!("{machines} until {}", human::time(until)),
         _ => machines,
     }
-}
-
-/// Describes the change of a domain's escrow key or recovery key, or returns `None` if it is unchanged.
-fn escrow_change(before: &Domain, domain: &Domain) -> Option<Wording> {
-    if before.signed_escrow() == domain.signed_escrow() {
-        return None;
-    }
-    let is_recovery_key = |domain: &Domain| domain.unverified_escrow().is_some_and(|terms| terms.binding().is_some());
-    let action = match domain.signed_escrow() {
-        Some(_) if is_recovery_key(domain) => "recovery key set",
-        Some(_) => "escrow key set",
-        None if is_recovery_key(before) => "recovery key removed",
-        None => "escrow key removed",
-    };
-    Some(Wording::new(action, format!("for the domain {}", domain.name)))
 }
 
 fn named(location: &Location) -> String {
@@ -197,8 +232,7 @@ fn all_locations(storage: &Storage) -> Wording {
     Wording::new("storage saved", parts.join("; "))
 }
 
-/// Describes the differences between two records of a storage. The first one gives the action, and the details list all
-/// of them. `None` if there are none worth naming.
+/// Describes the differences between two records of a storage. `None` if there are none worth naming.
 fn storage_change(before: &Storage, storage: &Storage) -> Option<Wording> {
     let name = &storage.name;
     if storage.has(StorageFlag::Removed) && !before.has(StorageFlag::Removed) {
@@ -234,9 +268,7 @@ fn storage_change(before: &Storage, storage: &Storage) -> Option<Wording> {
         }
     }
 
-    let action = changes.first()?.action;
-    let details: Vec<String> = changes.into_iter().map(|change| change.details).collect();
-    Some(Wording::new(action, details.join("; ")))
+    Wording::joined(changes)
 }
 
 #[cfg(test)]
@@ -331,9 +363,9 @@ mod tests {
         assert_eq!(
             words(vec![export(1), export(1), export(2), release.clone(), release]),
             [
-                "escrow used: exported the escrowed keys of laptop (31313131)",
+                "escrow used: exported the escrowed keys of laptop (31313131), with which the escrow key reads the backups",
                 "record signed again: an earlier export of escrowed keys",
-                "escrow used: exported the escrowed keys of laptop (31313131)",
+                "escrow used: exported the escrowed keys of laptop (31313131), with which the escrow key reads the backups",
                 "holds released: retention may now delete the held snapshots of laptop (31313131)",
                 "record signed again: an earlier release of the holds of laptop (31313131)",
             ]

@@ -52,6 +52,8 @@ fn each_role_has_only_its_permissions_and_sees_no_secret() {
         assert_eq!(done.each_ref().map(|done| done.code == 0), allowed, "{command}: {done:?}");
     }
     assert_eq!(fleet.operator(&["client", "show", "a"]).well()["snapshots"], json!(2));
+    let audit = fleet.operator(&["audit"]).well().to_string();
+    assert!(audit.contains("operator: operator, may order restores, and backups with their hooks, on all"), "{audit}");
     fleet.admin("viewer", &["audit"]).fails(1, "denied", &["only admins can read the audit log"]);
     fleet.admin("operator", &["token", "create"]).fails(1, "denied", &["only admins can create tokens"]);
     add("viewer", &keys[0], &["viewer", "--expires", "1s"]);
