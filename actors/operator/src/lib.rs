@@ -28,7 +28,7 @@ mod roster;
 mod storages_and_tokens;
 mod survey;
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use actors_net::{Endpoint, Link, Pace, Trust, any_port, identity::Identity, shared::Shared};
 pub use admins::{ChangedAdmins, Leaving};
@@ -43,7 +43,12 @@ use protocol::{
     failure::Failure,
     ids::{ClientId, ClusterId, PublicKey, TokenId},
     record::{Orchestrator, Payload, Revocation},
-    replicated::{ClientAttest, Enrollment, Offer, SnapshotRecord, Tenure, audit::AuditEntry, ledger::TimeCheck},
+    replicated::{
+        ClientAttest, Enrollment, Offer, SnapshotRecord, Tenure,
+        audit::{Act, AuditEntry},
+        cluster_version,
+        ledger::TimeCheck,
+    },
     time::UnixMillis,
     wire::{self, Call},
 };
@@ -147,6 +152,32 @@ impl Operator {
     pub async fn revoke_client(&self, id: ClientId, reason: &str) -> Result<(), Failure> {
         let revocation = Revocation::new(id, reason).dated(self.env.clock.now());
         self.submit(vec![Payload::ClientRevocation(revocation)]).await
+    }
+
+    /// The times at which clients were permanently revoked. For a revocation by a program before 0.7.0, it is that of
+    /// its last audit entry, if the log still has one.
+    #[env::boxed]
+    pub async fn revocation_times(&self) -> Result<BTreeMap<ClientId, UnixMillis>, Failure> {
+        let records = self.verified(self.records(Vec::new()).await?).await?;
+        let audit = self.audit().await?;
+        let mut times = BTreeMap::new();
+        for record in records.winners() {
+            let Payload::ClientRevocation(revocation) = record.payload() else { continue };
+            let is_its_entry =
+                |entry: &&AuditEntry| matches!(&entry.act, Act::Signed { hash, .. } if hash == record.hash());
+            let at = revocation.at().or_else(|| audit.iter().rfind(is_its_entry).map(|entry| entry.at));
+            if let Some(at) = at.filter(|_| records.client_revoked(&revocation.id)) {
+                times.insert(revocation.id, at);
+            }
+        }
+        Ok(times)
+    }
+
+    /// Fails unless the cluster lets an admin end a share.
+    #[env::boxed]
+    pub async fn require_share_control(&self) -> Result<(), Failure> {
+        let what = "ending the share of another machine";
+        self.link.require_cluster_version(&*self.env.clock, cluster_version::ACCESS_AUDIT, what).await
     }
 
     /// Ends a client's share. Cluster version 11.

@@ -83,7 +83,11 @@ pub fn list_text(clients: &[ClientStatus], now: UnixMillis) -> String {
 
     let snapshots_column = if has_copies { 8 } else { 7 };
     let table = human::columns(&rows, &[snapshots_column]);
-    format!("{table}\n{}", protection::summary(&protection::counts(clients)))
+    let summary = protection::summary(&protection::counts(clients));
+    match clients.iter().filter(|client| client.is_ended() && client.snapshots > 0).count() {
+        0 => format!("{table}\n{summary}"),
+        count => format!("{table}\n{summary} Revoked, but still with snapshots: {count}."),
+    }
 }
 
 /// Inserts a column into a table whose first row has the headings. A missing cell becomes a dash.

@@ -4,10 +4,12 @@ pub mod comparisons;
 pub mod dispositions;
 pub mod forget;
 pub mod holds;
+pub mod leavers;
 mod list;
 pub mod rename;
 mod revoke;
 pub mod runs;
+pub mod shares;
 mod show;
 pub mod summary;
 

@@ -215,6 +215,9 @@ impl Rows {
         self.add("enrolled", format!("{} with token {}", human::time(enrollment.at), enrollment.token.short()));
         self.add("owner", summary::owner(client));
         self.add("recovery", custody::recovery(client.custody(), client.health().as_ref()));
+        for (guest, expires) in client.shares() {
+            self.add("share", format!("{} until {}", guest.short(), human::time(expires)));
+        }
         self.add("snapshots", human::count(client.snapshots));
         if let Some(former) = enrollment.former {
             self.add("separated from", former.client.to_string());

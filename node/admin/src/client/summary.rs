@@ -15,6 +15,8 @@ use protocol::{
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use super::shares::ShareJson;
+
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Summary {
     name: String,
@@ -54,6 +56,8 @@ pub(super) struct Summary {
     restoring: Option<RestoringJson>,
     /// Empty for a machine without named jobs.
     jobs: Vec<JobJson>,
+    /// Its open shares.
+    shares: Vec<ShareJson>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -119,6 +123,7 @@ impl Summary {
             running: health.and_then(running_backup),
             restoring: health.and_then(Health::restoring).map(RestoringJson::from),
             jobs: jobs.iter().map(JobJson::from).collect(),
+            shares: client.shares().into_iter().map(ShareJson::from).collect(),
         }
     }
 }

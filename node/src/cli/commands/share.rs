@@ -14,7 +14,7 @@ use node_session::{
     error::{CliError, Exit},
     keys::clones,
     lookup::choose,
-    options::args::DataArgs,
+    options::args::{DataArgs, HomeArgs},
     selection::{self, NextStep, Reporter},
     settings::units,
     terminal::{
@@ -84,10 +84,20 @@ pub struct ListArgs {
 ///
 /// The holder gets no later snapshots. Data and keys that the holder has already received cannot be taken back.
 #[derive(Debug, clap::Args)]
-#[command(after_long_help = json_help::with_keys::<ShareInfo>("Example:\n  nuthatch share end 7c3d5e6f"))]
+#[command(after_long_help = json_help::with_keys::<ShareInfo>("\
+Examples:
+  nuthatch share end 7c3d5e6f
+  nuthatch share end 7c3d5e6f --client web1
+
+With --client, the JSON has only `id` and `expires_ms`."))]
 pub struct EndArgs {
     /// The shared path, or a prefix of the share's id.
     share: String,
+    /// As an admin, end a share of this machine. `client show` lists the ids of its shares.
+    #[arg(long, value_name = "CLIENT")]
+    client: Option<String>,
+    #[command(flatten)]
+    home: HomeArgs,
     #[command(flatten)]
     data: DataArgs,
 }
@@ -218,6 +228,9 @@ async fn list(args: ListArgs, output: Output) -> Result<(), CliError> {
 }
 
 async fn end(args: EndArgs, output: Output) -> Result<(), CliError> {
+    if let Some(client) = &args.client {
+        return Box::pin(node_admin::client::shares::end(&args.home, client, &args.share, output)).await;
+    }
     let session = args.data.open().await?;
     let ended = end_share(&session.client, &args.share).await;
     let ended = session.close(ended).await?;

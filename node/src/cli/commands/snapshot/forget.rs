@@ -1,12 +1,13 @@
 //! The `snapshot forget` command.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use clap::ArgGroup;
 use control::snapshots::is_of_job;
 use node_admin::client::{
     comparisons,
     forget::{Choice, Request},
+    leavers::Leavers,
 };
 use node_host::human;
 use node_session::{
@@ -17,6 +18,7 @@ use node_session::{
     render::jobs::{UNNAMED, add_job_column},
     selection::unknown_job,
     session::OperatorSession,
+    settings::units,
     terminal::{json_help, output::Output},
 };
 use protocol::{job::JobName, replicated::SnapshotRecord, wire::ReviewedSnapshot};
@@ -40,13 +42,14 @@ const NOTHING_EXPIRED: &str = "\nTo free space, use --forgotten instead of --exp
 /// deletes the data that no other snapshot needs. This command needs the key of an admin or of the machine's owner; a
 /// machine's own key cannot forget anything. Without --yes, it only shows what would be forgotten.
 #[derive(Debug, clap::Args)]
-#[command(group(ArgGroup::new("which").args(["snapshots", "expired", "forgotten", "all"])))]
-#[command(group(ArgGroup::new("any").required(true).multiple(true).args(["snapshots", "expired", "forgotten", "all", "job"])))]
+#[command(group(ArgGroup::new("which").args(["snapshots", "expired", "forgotten", "all", "revoked_for"])))]
+#[command(group(ArgGroup::new("any").required(true).multiple(true).args(["snapshots", "expired", "forgotten", "all", "revoked_for", "job"])))]
 #[command(after_long_help = json_help::with_keys::<Report>("\
 Examples:
   nuthatch snapshot forget --client laptop 3fa9 77c0 --yes
   nuthatch snapshot forget --client old-laptop --all --yes
   nuthatch snapshot forget --client nas --job old-db --yes
+  nuthatch snapshot forget --revoked-for 90d --yes
 To free space today, at the cost of the seven days to undelete:
   nuthatch snapshot forget --client laptop --expired --now --yes
   nuthatch storage prune --now"))]
@@ -63,6 +66,10 @@ pub struct Args {
     /// Select all snapshots of the client that are not pinned.
     #[arg(long)]
     all: bool,
+    /// Select all unpinned snapshots of every client that was permanently revoked at least this long ago. A client whose
+    /// policy has a longer, fixed `keep_within` is left out until that time has passed.
+    #[arg(long, value_name = "DURATION", value_parser = units::duration, conflicts_with_all = ["client", "all_clients", "job"])]
+    revoked_for: Option<Duration>,
     /// Select the snapshots of this job, which may have been removed from the policy. With another selection, limit
     /// that to the job.
     #[arg(long, value_name = "NAME", value_parser = job_name)]
@@ -116,8 +123,13 @@ struct Item {
 
 /// Runs `snapshot forget`.
 pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
-    let choices = OperatorSession::with(&args.whose.home, async |session| {
-        let clients = if args.all_clients {
+    let (choices, warnings) = OperatorSession::with(&args.whose.home, async |session| {
+        let mut warnings = Vec::new();
+        let clients = if let Some(age) = args.revoked_for {
+            let leavers = Leavers::find(session, age).await?;
+            warnings = leavers.warnings;
+            leavers.due
+        } else if args.all_clients {
             session.operator.clients().await?
         } else if args.selects_all()
             && let Some(name) = &args.whose.client
@@ -138,14 +150,15 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
             )));
         }
         if args.yes {
-            for choice in &choices {
+            // A nightly run must not sign a statement each time for a client that has only pinned snapshots left.
+            for choice in choices.iter().filter(|choice| args.revoked_for.is_none() || !choice.chosen.is_empty()) {
                 choice.apply(session, &args.request()).await?;
             }
         }
-        Ok(choices)
+        Ok((choices, warnings))
     })
     .await?;
-    show(&args, &choices, output);
+    show(&args, &choices, warnings, output);
     Ok(Exit::Success)
 }
 
@@ -169,9 +182,8 @@ fn require_job(args: &Args, choices: &[Choice]) -> Result<(), CliError> {
     Err(unknown_job(job, &existing, note))
 }
 
-fn show(args: &Args, choices: &[Choice], output: Output) {
+fn show(args: &Args, choices: &[Choice], mut warnings: Vec<String>, output: Output) {
     let mut chosen = Vec::new();
-    let mut warnings = Vec::new();
     for choice in choices {
         chosen.extend(choice.chosen.iter().map(|snapshot| (choice, snapshot)));
         warnings.extend(choice.warnings(&args.request()));
