@@ -43,8 +43,17 @@ pub async fn clear_reappeared(store: &DomainStore, turn: Option<usize>) -> Resul
     store.clear_suspect(&present_objects(store, missing).await?).await
 }
 
-/// Clears the damaged or unreadable objects that are intact again. It reads the others only if a random one is.
-pub async fn clear_intact(store: &DomainStore) -> Result<(), Failure> {
+/// The damaged objects that are read again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Reread {
+    /// A random one, and the others only if that one is intact.
+    Sample,
+    /// All, because somebody has probably put some of them back.
+    All,
+}
+
+/// Clears the damaged or unreadable objects that are intact again.
+pub async fn clear_intact(store: &DomainStore, reread: Reread) -> Result<(), Failure> {
     let mut damaged: Vec<ObjectKey> =
         store.suspects().into_iter().filter(|suspect| !suspect.is_missing).map(|suspect| suspect.key).collect();
     let Some(first) = usize::from_le_bytes(store.env.rng.array()).checked_rem(damaged.len()) else { return Ok(()) };
@@ -58,7 +67,7 @@ pub async fn clear_intact(store: &DomainStore) -> Result<(), Failure> {
         match store.judge(key).await {
             Ok(None) => intact.push(key),
             // Only a failure of the first object ends the loop, so that one bad object cannot keep the rest suspect.
-            Ok(Some(_)) | Err(_) if intact.is_empty() => break,
+            Ok(Some(_)) | Err(_) if intact.is_empty() && reread == Reread::Sample => break,
             Ok(Some(_)) | Err(_) => {}
         }
     }

@@ -40,7 +40,7 @@ use probe::Point;
 use protocol::{
     backoff::Backoff,
     failure::{Code, Failure},
-    ids::{ClientId, DomainId, RepositoryId},
+    ids::{ClientId, DomainId, LeaseId, RepositoryId},
     limits,
     names::ObjectName,
 };
@@ -51,7 +51,10 @@ use self::{
     store::{DomainStore, Publisher},
 };
 use super::{context::Context, rounds};
-use crate::damage::client_reports::Charged;
+use crate::damage::{
+    client_reports::Charged,
+    recheck::{Reread, clear_intact},
+};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The interval between checks for suspect objects that have returned. Each backup also triggers one.
@@ -93,6 +96,8 @@ struct Memory {
     review_at: BTreeMap<(RepositoryId, DomainId), Duration>,
     /// The time of the next reread of damaged objects.
     reread_at: BTreeMap<(RepositoryId, DomainId), Duration>,
+    /// The request for a new index for which all damaged objects were read, so that a retry does not read them again.
+    reread_for: BTreeMap<(RepositoryId, DomainId), LeaseId>,
     /// The time of the next full comparison.
     compare_at: BTreeMap<(RepositoryId, DomainId), Duration>,
 }
@@ -150,7 +155,7 @@ impl Work {
         }
         if self.memory(|memory| is_due(&memory.reread_at)) {
             self.memory(|memory| memory.reread_at.insert(domain_key, now + REREAD_INTERVAL));
-            crate::damage::recheck::clear_intact(&DomainStore::open(&self.context, repository, domain)?).await?;
+            clear_intact(&DomainStore::open(&self.context, repository, domain)?, Reread::Sample).await?;
         }
         if self.memory(|memory| is_due(&memory.compare_at)) || probe::buggify(Point::ComparisonEarly) {
             self.memory(|memory| memory.compare_at.insert(domain_key, now + COMPARISON_AGAIN));
@@ -165,6 +170,15 @@ impl Work {
     async fn reindex(&self, repository: RepositoryId, domain: DomainId) -> Result<(), Failure> {
         if !self.context.log.ledger().read().reuse(&repository, &domain).is_some_and(Reuse::needs_reindex) {
             return Ok(());
+        }
+        let store = DomainStore::open(&self.context, repository, domain)?;
+        // An admin asks for this after an undelete. Until the next hourly reread, whole snapshots would count as damaged.
+        let domain_key = (repository, domain);
+        if let Some(request) = store.reuse(|reuse| reuse.pruning().reindex()).flatten()
+            && self.memory(|memory| memory.reread_for.get(&domain_key) != Some(&request))
+        {
+            Box::pin(clear_intact(&store, Reread::All)).await?;
+            self.memory(|memory| memory.reread_for.insert(domain_key, request));
         }
         let _publishing = self.context.publishing.lock().await;
         reindex::reindex(&self.context, &Publisher::open(&self.context, repository, domain).await?).await

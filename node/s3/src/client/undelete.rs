@@ -128,7 +128,7 @@ struct Plan {
 
 impl Plan {
     /// Plans one object: its delete markers from `since` on are removed, and it is examined later if it may have been
-    /// overwritten since then.
+    /// overwritten. The time of that does not matter, because no overwrite is ever wanted.
     fn add(&mut self, mut history: History) {
         let markers = std::mem::take(&mut history.markers);
         let has_current = history.is_live() || markers.iter().any(|marker| marker.is_latest);
@@ -154,7 +154,7 @@ impl Plan {
 
         let versions_differ =
             history.versions.windows(2).any(|pair| pair[0].size != pair[1].size || pair[0].etag != pair[1].etag);
-        if (comes_back || history.is_live()) && written >= self.since && versions_differ {
+        if (comes_back || history.is_live()) && versions_differ {
             self.rewritten.push(history);
         }
     }
@@ -196,7 +196,8 @@ mod tests {
             }
             let expected = UndeleteStats { markers: 6, objects: 2, bytes: 120, overwritten: 0, expired: 1 };
             assert_eq!(plan.stats, expected, "{page_size}");
-            assert_eq!(plan.rewritten.iter().map(|history| &history.key).collect::<Vec<_>>(), ["overwritten"]);
+            let rewritten: Vec<_> = plan.rewritten.iter().map(|history| &history.key).collect();
+            assert_eq!(rewritten, ["overwritten", "overwritten-before"]);
             assert!(plan.markers.iter().all(|marker| marker.size == 0 && marker.last_modified.0 >= 10));
         }
     }

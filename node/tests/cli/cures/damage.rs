@@ -79,6 +79,22 @@ pub fn damage_that_a_prune_finds_is_reported_until_the_snapshot_is_given_up() {
 
 #[test]
 #[ignore = "variation"]
+fn pack_that_was_put_back_is_no_longer_damaged_after_a_reindex() {
+    let fleet = cluster_with_laptop(&["schedule=manual"]);
+    back_up(&fleet, 1);
+    let pack = largest(objects(&fleet, "/pack/"));
+    let intact = fs::read(&pack).unwrap();
+    fs::write(&pack, vec![0; intact.len()]).unwrap();
+    assert_eq!(fleet.client("laptop", &["verify", "--read-data"]).code, 1);
+    let snapshot = Issue::of_machine(&fleet, "laptop", "damaged");
+
+    fs::write(&pack, intact).unwrap();
+    admin(&fleet, "storage prune main --disable --reindex").well();
+    snapshot.assert_clears();
+}
+
+#[test]
+#[ignore = "variation"]
 fn snapshot_that_needs_only_the_intact_chunks_of_a_damaged_pack_is_whole() {
     let fleet = cluster_with_laptop(&["schedule=manual"]);
     let old = back_up(&fleet, 1);
