@@ -13,7 +13,7 @@ use protocol::{
     ids::SnapshotId,
     names::{ObjectKey, ObjectPrefix},
     record::StorageFlag,
-    replicated::{CopyDamage, CopyPhase, CopyStep, SnapshotRecord, Suspect},
+    replicated::{CopyDamage, CopyPhase, CopyStep, LocationState, SnapshotRecord, Suspect},
     time::UnixMillis,
 };
 
@@ -32,9 +32,21 @@ pub(super) struct Leads {
     pub lacks_data: bool,
 }
 
+/// Counts an incomplete copy's damaged objects, without those that an earlier round has left out of its count. These
+/// stay recorded until a prune deletes them, although a backup has stored their data again.
+fn count_harmful(damage: &CopyDamage, before: &CopyDamage, counted_before: u64) -> u64 {
+    let was_checked = |key: &ObjectKey| before.objects.iter().any(|object| object.key == *key);
+    let total = damage.keys().count() as u64 + damage.unlisted_objects;
+    let checked = damage.keys().filter(was_checked).count() as u64;
+    let harmless = checked.saturating_sub(counted_before);
+    // If there is no other damage, some of those objects are needed after all.
+    if harmless < total { total - harmless } else { total.max(1) }
+}
+
 impl Task {
     /// Checks and records what the copy lacks from before `began`. Returns the value for `CopyRound::damaged`.
     pub(super) async fn check_damage(&self, began: UnixMillis, leads: &Leads) -> Result<u64, Failure> {
+        let before = self.state()?;
         let mut damage = CopyDamage::default();
         for _ in 0..PASSES_MAX {
             let recorded = Holdings::of(&self.state()?).damage().clone();
@@ -54,7 +66,7 @@ impl Task {
         if shortfall.is_some_and(|shortfall| shortfall.curable > 0) {
             Box::pin(self.look_for_losses_in_primary()).await;
         }
-        Ok(self.count_damaged(began, holdings.damage()))
+        Ok(self.count_damaged(began, holdings.damage(), &before))
     }
 
     /// Whether an object was found corrupt in the copy since its last check.
@@ -62,8 +74,9 @@ impl Task {
         Ok(self.state()?.damage().is_some_and(|damage| !damage.unchecked.is_empty()))
     }
 
-    /// The number of missing and corrupt objects, if the copy is incomplete because of them.
-    pub(super) fn count_damaged(&self, began: UnixMillis, damage: &CopyDamage) -> u64 {
+    /// The number of missing and corrupt objects, if the copy is incomplete because of them. `before` is the copy's
+    /// state before this damage was recorded.
+    pub(super) fn count_damaged(&self, began: UnixMillis, damage: &CopyDamage, before: &LocationState) -> u64 {
         let is_incomplete = if self.records_damage() {
             let holdings = Holdings::after_round(began, damage.clone());
             let shortfall = holdings.shortfall(&self.context.log.ledger().read(), &self.repository());
@@ -72,7 +85,8 @@ impl Task {
             // The count is all that an older cluster remembers, so it also stands for snapshots that may return.
             !damage.snapshots.is_empty()
         };
-        if is_incomplete { (damage.keys().count() as u64 + damage.unlisted_objects).max(1) } else { 0 }
+        let counted_before = before.round.map_or(0, |round| round.damaged);
+        if is_incomplete { count_harmful(damage, &before.damage().unwrap_or_default(), counted_before) } else { 0 }
     }
 
     /// Compares the primary's index with its listing, and waits for attestation. The primary would have sent what the
@@ -172,5 +186,34 @@ impl Task {
 
     fn is_archive(&self) -> bool {
         self.own.location.storage.has(StorageFlag::Archive)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::{
+        ids::{DomainId, LeaseId, Sha256},
+        names::ObjectName,
+    };
+
+    use super::*;
+
+    fn lacking(packs: &[u8]) -> CopyDamage {
+        let missing = |pack: &u8| {
+            let name = ObjectName { lease: LeaseId { incarnation: 1, index: 1 }, hash: Sha256([*pack; 32]) };
+            Suspect { key: ObjectPrefix::Pack(DomainId([1; 16])).object(name), is_missing: true }
+        };
+        CopyDamage { objects: packs.iter().map(missing).collect(), ..CopyDamage::default() }
+    }
+
+    #[test]
+    fn objects_without_which_the_copy_was_complete_are_not_counted() {
+        let count = |now: &[u8], before: &[u8], counted| count_harmful(&lacking(now), &lacking(before), counted);
+        assert_eq!(count(&[1, 2], &[], 0), 2);
+        assert_eq!(count(&[1, 2, 3, 4], &[1, 2, 3], 0), 1);
+        assert_eq!(count(&[1, 2, 3, 4], &[1, 2, 3, 4], 1), 1, "the next round");
+        assert_eq!(count(&[4, 5], &[1, 2, 3, 4], 1), 2, "a prune has deleted the harmless ones");
+        assert_eq!(count(&[1, 2], &[1, 2], 0), 2, "nothing else explains the loss");
+        assert_eq!(count(&[], &[], 0), 1);
     }
 }

@@ -268,7 +268,7 @@ impl Task {
         let may_have_gained = is_asked || damage.has_unlisted_snapshots || shortfall.is_none_or(|it| it.curable > 0);
 
         if is_primary_unchanged && !may_have_gained && damage.unchecked.is_empty() {
-            return Ok(self.count_damaged(start.at, damage));
+            return Ok(self.count_damaged(start.at, damage, &state));
         }
         self.check_damage(start.at, &Leads { skipped, lacks_data: false }).await
     }

@@ -269,7 +269,9 @@ fn ago(at: UnixMillis, now: UnixMillis) -> String {
 /// The damage of an incomplete copy, such as `1 damaged object, which 2 snapshots need`.
 pub(super) fn omission_text(state: &LocationState) -> String {
     let recorded = state.damage().map(|damage| damage.keys().count() as u64 + damage.unlisted_objects);
-    let count = recorded.or(state.round.map(|round| round.damaged)).unwrap_or_default();
+    // The record also has objects that no snapshot needs any more.
+    let counted = state.round.map(|round| round.damaged).filter(|damaged| *damaged > 0);
+    let count = counted.or(recorded).unwrap_or_default();
     let objects = if count == 0 { "some data".to_owned() } else { human::counted(count, "damaged object") };
     match state.shortfall().map(|shortfall| shortfall.snapshots) {
         Some(1) => format!("{objects}, which 1 snapshot needs"),
