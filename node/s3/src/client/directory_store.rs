@@ -4,7 +4,7 @@
 
 use std::{
     fs,
-    io::{self, Read as _, Seek as _},
+    io::{self, Read, Seek},
     ops::Range,
     path::{Path, PathBuf},
     sync::Arc,
@@ -123,10 +123,18 @@ fn failure(path: &str, error: &io::Error) -> StoreError {
 }
 
 fn read(path: &Path, range: Range<u64>) -> io::Result<Bytes> {
-    let mut file = os::open_for_reading(path)?;
-    let mut bytes = Vec::new();
+    let file = os::open_for_reading(path)?;
+    let file_len = file.metadata()?.len();
+    read_range(file, file_len, range)
+}
+
+/// Reads the part of `range` that a file of `file_len` bytes has. An earlier end is an error, because sshfs presents a
+/// dropped connection as the end of the file.
+fn read_range(mut file: impl Read + Seek, file_len: u64, range: Range<u64>) -> io::Result<Bytes> {
+    let len = range.end.min(file_len).saturating_sub(range.start);
+    let mut bytes = vec![0; usize::try_from(len).map_err(io::Error::other)?];
     file.seek(io::SeekFrom::Start(range.start))?;
-    file.take(range.end.saturating_sub(range.start)).read_to_end(&mut bytes)?;
+    file.read_exact(&mut bytes)?;
     Ok(bytes.into())
 }
 
@@ -201,5 +209,20 @@ impl ObjectStore for DirectoryStore {
 
     async fn delete(&self, _: &str) -> Result<(), StoreError> {
         read_only()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn short_read_is_an_error_to_retry() {
+        let read = |file_len, range| read_range(io::Cursor::new(b"01234"), file_len, range);
+        assert_eq!(read(5, 2..100).unwrap(), "234");
+        assert_eq!(read(5, 7..100).unwrap(), "");
+        assert_eq!(read(9, 0..4).unwrap(), "0123");
+        let cut = read(9, 0..100).unwrap_err();
+        assert!(matches!(failure("pack", &cut), StoreError::Unclear { .. }), "{cut}");
     }
 }

@@ -5,6 +5,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
+use bytes::Bytes;
 use env::{Clock, ObjectStore, store::StoreError};
 use futures_util::{StreamExt as _, stream};
 use node_host::human;
@@ -43,8 +44,9 @@ pub struct Fill<'a> {
 impl Fill<'_> {
     /// Copies the objects, which are the source's listing. Describes those that are damaged or unreadable.
     pub async fn run(&self, objects: &[(String, u64)], output: Output) -> Result<Vec<String>, CliError> {
-        let present: BTreeMap<String, u64> = self.with_retries(|| self.to.list("")).await?.into_iter().collect();
-        let missing: Vec<_> = objects.iter().filter(|(path, _)| !present.contains_key(path)).collect();
+        let present: BTreeMap<String, u64> = with_retries(self.clock, || self.to.list("")).await?.into_iter().collect();
+        let is_whole = |path: &str, len: u64| present.get(path).is_some_and(|stored_len| *stored_len >= len);
+        let missing: Vec<_> = objects.iter().filter(|(path, len)| !is_whole(path, *len)).collect();
         let total: u64 = missing.iter().map(|(_, len)| len).sum();
 
         let mut unreadable = Vec::new();
@@ -52,7 +54,10 @@ impl Fill<'_> {
         let mut printed_at = self.clock.monotonic();
         for phase in 0..=rank(MARKER) {
             let batch = missing.iter().filter(|(path, _)| rank(path) == phase);
-            let copies = batch.map(|(path, len)| async move { (*len, self.copy(path).await) });
+            let copies = batch.map(|(path, len)| {
+                let is_stored_cut = present.contains_key(path);
+                async move { (*len, self.copy(path, *len, is_stored_cut).await) }
+            });
             let mut copies = stream::iter(copies).buffer_unordered(OBJECTS_AT_ONCE);
             while let Some((len, copied)) = copies.next().await {
                 unreadable.extend(copied?);
@@ -68,9 +73,10 @@ impl Fill<'_> {
 
     /// Copies one object. Returns a description if it is damaged or unreadable, because one bad sector must not prevent
     /// the rebuild. Fails if the copy as a whole can no longer be read.
-    async fn copy(&self, path: &str) -> Result<Option<String>, CliError> {
-        let body = match self.with_retries(|| self.from.get(path, limits::OBJECT_BYTES_MAX)).await {
-            Ok(body) => body,
+    async fn copy(&self, path: &str, len: u64, is_stored_cut: bool) -> Result<Option<String>, CliError> {
+        let read = read_object(self.clock, path, len, || self.from.get(path, limits::OBJECT_BYTES_MAX));
+        let (body, is_damaged) = match read.await {
+            Ok(read) => read,
             Err(error @ (StoreError::Refused { .. } | StoreError::Archived { .. })) => return Err(error.into()),
             // An unplugged disk fails for every object.
             Err(error) if !self.from.list(HEADS).await.is_ok_and(|heads| !heads.is_empty()) => {
@@ -78,26 +84,86 @@ impl Fill<'_> {
             }
             Err(error) => return Ok(Some(error.to_string())),
         };
+        // An earlier release may have stored an object that a dropped connection had cut short.
+        if is_stored_cut {
+            with_retries(self.clock, || self.to.delete(path)).await?;
+        }
         // A damaged pack is copied all the same, because most of its chunks can still be read.
-        let is_damaged = path.parse::<ObjectKey>().is_ok_and(|key| key.name.hash != Sha256::of(&body));
-        match self.with_retries(|| self.to.put_new(path, body.clone())).await {
+        match with_retries(self.clock, || self.to.put_new(path, body.clone())).await {
             Ok(()) | Err(StoreError::Exists { .. }) => {
                 Ok(is_damaged.then(|| format!("{path} does not match its hash")))
             }
             Err(error) => Err(error.into()),
         }
     }
+}
 
-    async fn with_retries<T, F>(&self, request: impl Fn() -> F) -> Result<T, StoreError>
-    where
-        F: Future<Output = Result<T, StoreError>>,
-    {
-        for _ in 1..ATTEMPTS_MAX {
-            match request().await {
-                Err(StoreError::Unclear { .. }) => self.clock.sleep(PAUSE).await,
-                done => return done,
-            }
+/// Reads an object that is listed with `len` bytes, and returns whether it is damaged. A shorter answer is repeated like
+/// an unclear one. So is a wrong hash, once, because the fault may lie in the transfer.
+async fn read_object<F>(
+    clock: &dyn Clock,
+    path: &str,
+    len: u64,
+    get: impl Fn() -> F,
+) -> Result<(Bytes, bool), StoreError>
+where
+    F: Future<Output = Result<Bytes, StoreError>>,
+{
+    let read_whole = || async {
+        let body = get().await?;
+        if (body.len() as u64) < len {
+            return Err(StoreError::unclear(path, format!("only {} of its {len} bytes were read", body.len())));
         }
-        request().await
+        let is_damaged = path.parse::<ObjectKey>().is_ok_and(|key| key.name.hash != Sha256::of(&body));
+        Ok((body, is_damaged))
+    };
+    let (body, is_damaged) = with_retries(clock, read_whole).await?;
+    if is_damaged { with_retries(clock, read_whole).await } else { Ok((body, false)) }
+}
+
+async fn with_retries<T, F>(clock: &dyn Clock, request: impl Fn() -> F) -> Result<T, StoreError>
+where
+    F: Future<Output = Result<T, StoreError>>,
+{
+    for _ in 1..ATTEMPTS_MAX {
+        match request().await {
+            Err(StoreError::Unclear { .. }) => clock.sleep(PAUSE).await,
+            done => return done,
+        }
+    }
+    request().await
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{cell::Cell, future::ready};
+
+    use protocol::{
+        ids::{DomainId, LeaseId},
+        names::{ObjectName, ObjectPrefix},
+    };
+    use testkit::FakeClock;
+
+    use super::*;
+
+    /// Reads the pack `whole` from a source that gives these answers, and then repeats the last.
+    async fn read_from(answers: &[&'static str]) -> Result<(Bytes, bool), StoreError> {
+        let name = ObjectName { lease: LeaseId { incarnation: 1, index: 1 }, hash: Sha256::of(b"whole") };
+        let path = ObjectPrefix::Pack(DomainId([1; 16])).object(name).to_string();
+        let requests = Cell::new(0_usize);
+        let get = || {
+            let index = requests.replace(requests.get() + 1).min(answers.len() - 1);
+            ready(Ok(Bytes::from(answers[index])))
+        };
+        read_object(&FakeClock::default(), &path, 5, get).await
+    }
+
+    #[tokio::test]
+    async fn short_read_is_repeated_and_never_taken_for_the_object() {
+        let whole = (Bytes::from("whole"), false);
+        assert_eq!(read_from(&["wh", "", "whole"]).await.unwrap(), whole);
+        assert_eq!(read_from(&["wh000", "whole"]).await.unwrap(), whole);
+        assert_eq!(read_from(&["whale"]).await.unwrap(), (Bytes::from("whale"), true));
+        assert!(matches!(read_from(&["wh"]).await, Err(StoreError::Unclear { .. })));
     }
 }
