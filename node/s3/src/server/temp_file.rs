@@ -46,28 +46,28 @@ impl TempFile {
 
     /// Links it at `path`, or fails with `AlreadyExists`.
     pub fn link(&self, path: &Path) -> io::Result<()> {
-        match rustix::fs::linkat(CWD, &self.path, CWD, path, AtFlags::empty()) {
-            // exFAT and many SMB shares have no hard links.
-            Err(Errno::PERM | Errno::OPNOTSUPP | Errno::NOSYS) => self.rename(path),
-            linked => Ok(linked?),
-        }
+        link_or_move(&self.path, path)
     }
+}
 
-    /// Moves the file to `path` on a file system without hard links, or fails with `AlreadyExists`.
-    fn rename(&self, path: &Path) -> io::Result<()> {
-        match rustix::fs::renameat_with(CWD, &self.path, CWD, path, RenameFlags::NOREPLACE) {
-            // Some FUSE file systems lack that flag too. Only this process writes here, so a lock does the same.
-            Err(Errno::INVAL | Errno::NOSYS) => {
-                static RENAMING: Mutex<()> = Mutex::new(());
-                let _only_one = RENAMING.lock().unwrap_or_else(PoisonError::into_inner);
-                if path.try_exists()? {
-                    Err(io::ErrorKind::AlreadyExists.into())
-                } else {
-                    std::fs::rename(&self.path, path)
-                }
-            }
-            renamed => Ok(renamed?),
+/// Gives a file the name `to`, or fails with `AlreadyExists`. Without hard links, it loses the name `from`.
+pub fn link_or_move(from: &Path, to: &Path) -> io::Result<()> {
+    match rustix::fs::linkat(CWD, from, CWD, to, AtFlags::empty()) {
+        // exFAT and many SMB shares have no hard links. rclone 1.60 says so with an I/O error.
+        Err(Errno::PERM | Errno::OPNOTSUPP | Errno::NOSYS | Errno::IO) => move_without_replacing(from, to),
+        linked => Ok(linked?),
+    }
+}
+
+fn move_without_replacing(from: &Path, to: &Path) -> io::Result<()> {
+    match rustix::fs::renameat_with(CWD, from, CWD, to, RenameFlags::NOREPLACE) {
+        // Some FUSE file systems lack that flag too. Only the storage uploads here, so a lock does the same.
+        Err(Errno::INVAL | Errno::NOSYS) => {
+            static RENAMING: Mutex<()> = Mutex::new(());
+            let _only_one = RENAMING.lock().unwrap_or_else(PoisonError::into_inner);
+            if to.try_exists()? { Err(io::ErrorKind::AlreadyExists.into()) } else { std::fs::rename(from, to) }
         }
+        renamed => Ok(renamed?),
     }
 }
 
@@ -97,8 +97,9 @@ mod tests {
             temp_file.write(&[name.into()]).unwrap();
             temp_file
         };
-        temp_file("first").rename(&object).unwrap();
-        assert_eq!(temp_file("second").rename(&object).unwrap_err().kind(), io::ErrorKind::AlreadyExists);
+        move_without_replacing(&temp_file("first").path, &object).unwrap();
+        let refused = move_without_replacing(&temp_file("second").path, &object).unwrap_err();
+        assert_eq!(refused.kind(), io::ErrorKind::AlreadyExists);
         assert_eq!(std::fs::metadata(&object).unwrap().len(), 5);
         assert_eq!(std::fs::read_dir(root.path()).unwrap().count(), 1);
     }

@@ -22,7 +22,10 @@ use protocol::{
 use super::layout::{Entry, TRASH, batches, for_each_entry, if_found};
 use crate::{
     client::PROBES,
-    server::directory::{BUCKETS, Key, parent},
+    server::{
+        directory::{BUCKETS, Key, parent},
+        temp_file::link_or_move,
+    },
 };
 
 /// The directories at the top of a repository.
@@ -183,7 +186,7 @@ fn restore_entry(entry: &Entry, file: &Path, dry_run: bool) -> io::Result<bool> 
         fs::rename(&entry.file, file)?;
     } else {
         // Unlike a rename, a link does not replace an object that was stored a moment ago.
-        match fs::hard_link(&entry.file, file) {
+        match link_or_move(&entry.file, file) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Ok(false),
             linked => linked?,
         }
