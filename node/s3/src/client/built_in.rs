@@ -14,3 +14,6 @@ pub const CAPACITY_HEADER: &str = "x-nuthatch-capacity";
 
 /// In the answer to a HEAD, the part of that which is free.
 pub const FREE_HEADER: &str = "x-nuthatch-free";
+/// The longest part of a key that the trash puts into one file name, which an object's name fits. With the time of
+/// deletion it stays below the 143 bytes that eCryptfs and rclone's encryption allow.
+pub const NAME_BYTES_MAX: usize = 96;

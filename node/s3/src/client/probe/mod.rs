@@ -23,7 +23,7 @@ use futures_util::future::{FutureExt as _, join_all, ok};
 use protocol::{ids::Sha256, wire::PutTicket};
 
 pub use self::result::{ProbeResult, Verdict};
-use super::{deletion, lifecycle, object_store::S3ObjectStore};
+use super::{built_in::NAME_BYTES_MAX, deletion, lifecycle, object_store::S3ObjectStore};
 
 /// The check of whether the server obeys headers that were not signed.
 pub const UNSIGNED_HEADERS: &str = "unsigned_headers";
@@ -64,7 +64,7 @@ impl<'a> Probe<'a> {
     #[env::boxed]
     pub async fn run(&self) -> Result<Vec<ProbeResult>, StoreError> {
         let settings = bucket::settings(self).await?;
-        let deletion = deletion::probe(self.store, &self.path()).await?;
+        let deletion = deletion::probe(self.store, &self.path_with_name_of(NAME_BYTES_MAX)).await?;
         // The credential may not be allowed to read the bucket's settings.
         let keeps_versions = settings.keeps_versions || deletion == Deletion::Delayed;
         let tried = Box::pin(self.try_all(bucket::Settings { keeps_versions, ..settings })).await;
@@ -102,8 +102,13 @@ impl<'a> Probe<'a> {
 
     /// Returns an unused path, and records it so that `delete_all` removes its object.
     fn path(&self) -> String {
+        self.path_with_name_of(1)
+    }
+
+    /// Like `path`, with at least this many bytes in the last name, because some file systems allow only short ones.
+    fn path_with_name_of(&self, name_bytes: usize) -> String {
         let number = self.made.fetch_add(1, Relaxed);
-        let path = format!("{}/{number}", self.below);
+        let path = format!("{}/{number:0name_bytes$}", self.below);
         self.written.lock().unwrap_or_else(PoisonError::into_inner).push(path.clone());
         path
     }

@@ -1,8 +1,8 @@
 //! The names of the files in the trash: `trash/<batch>/<bucket>,<key>=<time of deletion>`.
 //!
 //! A batch is named after the running time, in seconds, at which it began. The time of deletion is in Unix
-//! milliseconds. The key's slashes become commas, so that a delete rarely needs space for a new directory. Only a
-//! name that is too long for one file is split into directories.
+//! milliseconds. The key's slashes become commas, so that a delete rarely needs space for a new directory. A name
+//! that is too long for one file is split into directories. Readers join the pieces, wherever a release has split it.
 
 use std::{
     fs, io,
@@ -11,12 +11,13 @@ use std::{
 
 use protocol::time::UnixMillis;
 
-use crate::{client::is_bucket, server::directory::Key};
+use crate::{
+    client::{built_in::NAME_BYTES_MAX, is_bucket},
+    server::directory::Key,
+};
 
 /// The directory of the trash, in the storage's directory.
 pub const TRASH: &str = "trash";
-/// The length of one piece of a split name. With `=` and the time, it fits a file name of 255 bytes.
-const PIECE_BYTES: usize = 230;
 
 /// A deleted object.
 #[derive(Debug)]
@@ -38,7 +39,10 @@ pub fn entry_path(batch: &Path, bucket: &str, key: &Key, deleted: UnixMillis) ->
     let name = format!("{bucket},{}", key.as_str().replace('/', ","));
     let mut path = batch.to_path_buf();
     let mut rest = name.as_str();
-    while let Some((piece, after)) = rest.split_at_checked(PIECE_BYTES) {
+    while rest.len() > NAME_BYTES_MAX {
+        // A split behind a comma lets the objects of one directory share a directory here too.
+        let piece_len = rest[..NAME_BYTES_MAX].rfind(',').map_or(NAME_BYTES_MAX, |comma| comma + 1);
+        let (piece, after) = rest.split_at(piece_len);
         path.push(piece);
         rest = after;
     }

@@ -101,11 +101,20 @@ pub fn empty_locations(root: &Path, only: Option<&str>, dry_run: bool) -> io::Re
         })?;
         if !dry_run {
             if_found(sync_dir(&batch))?;
-            // This fails if the batch still has entries. The directory then expires as usual.
-            let _ = fs::remove_dir(&batch);
+            remove_empty_directories(&batch);
         }
     }
     Ok(stats)
+}
+
+/// Removes the directories at and below `top` that hold no file. The others expire as usual.
+fn remove_empty_directories(top: &Path) {
+    for entry in fs::read_dir(top).into_iter().flatten().flatten() {
+        if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+            remove_empty_directories(&entry.path());
+        }
+    }
+    let _ = fs::remove_dir(top);
 }
 
 /// Measures the backup data in the trash of `only` one location, or else of all. Everything counts except the cluster's

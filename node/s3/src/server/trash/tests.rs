@@ -114,8 +114,8 @@ fn damaged_clock_file_shortens_nothing() {
 #[test]
 fn keys_of_every_length_are_restored() {
     let storage = Storage::new();
-    // The lengths around 223 put the end of the name, and its dots, at the boundary between two pieces.
-    let mut keys: Vec<String> = (218..228).map(|len| format!("{}..", "a".repeat(len))).collect();
+    // The lengths around 96 put the end of the name, and its dots, at the boundary between two pieces.
+    let mut keys: Vec<String> = (91..101).map(|len| format!("{}..", "a".repeat(len))).collect();
     keys.extend(["a".into(), "a/b".into(), vec!["b".repeat(254); 4].join("/")]);
     for key in &keys {
         storage.put_and_delete(key, "body");
@@ -124,6 +124,33 @@ fn keys_of_every_length_are_restored() {
     assert_eq!(stats.restored, TrashStats { objects: 13, bytes: 52 });
     assert!(keys.iter().all(|key| storage.get(key).as_deref() == Some("body")));
     assert_eq!(storage.run_for(0), 0);
+}
+
+#[test]
+fn packs_share_a_directory_and_fit_the_names_of_an_encrypted_remote() {
+    let storage = Storage::new();
+    storage.clock.wall_ms.store(1_800_000_000_000, Relaxed);
+    let key = |index| {
+        let name = ObjectName { lease: LeaseId { incarnation: 1, index }, hash: Sha256::of(b"pack") };
+        format!("repository/domain/{}/pack/{name}", "d".repeat(32))
+    };
+    storage.put_and_delete(&key(1), "pack");
+    storage.put_and_delete(&key(2), "pack");
+    let batch = storage.trash.path.join("0");
+    assert_eq!(batch.read_dir().unwrap().count(), 1);
+    let mut assert_fits = |entry: layout::Entry| {
+        assert!(entry.file.iter().all(|name| name.len() <= 143), "{entry:?}");
+        Ok(())
+    };
+    layout::for_each_entry(&batch, &mut assert_fits).unwrap();
+
+    // Until 0.6.0, such a key was one name.
+    let old_name = format!("bucket,{}=5", key(3).replace('/', ","));
+    fs::File::create(batch.join(old_name)).unwrap();
+    assert_eq!(restore(storage.root.path(), UnixMillis(0), false).unwrap().restored.objects, 3);
+    assert!((1..=3).all(|index| storage.get(&key(index)).is_some()));
+    empty(storage.root.path(), false).unwrap();
+    assert!(!batch.exists());
 }
 
 #[test]
