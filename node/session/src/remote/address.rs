@@ -21,7 +21,7 @@ pub struct RemoteAddress {
 /// The part of an address that needs a login.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Account {
-    /// `host` has brackets if it is an IPv6 address.
+    /// `host` has brackets if it is an IPv6 address. It keeps its case, which matters in an alias of ssh.
     Sftp {
         user: Option<String>,
         host: String,
@@ -98,7 +98,7 @@ impl fmt::Display for Account {
             Self::Sftp { user, host, port } => {
                 let user = user.as_ref().map(|user| format!("{user}@")).unwrap_or_default();
                 let port = port.map(|port| format!(":{port}")).unwrap_or_default();
-                write!(f, "{SFTP}//{user}{host}{port}")
+                write!(f, "{SFTP}//{user}{}{port}", host.to_ascii_lowercase())
             }
             Self::Rclone { name } => write!(f, "{RCLONE}{name}"),
         }
@@ -163,7 +163,7 @@ fn sftp_account(authority: &str) -> Result<Account, &'static str> {
     if !is_host(host) {
         return Err("has an invalid host name");
     }
-    Ok(Account::Sftp { user: user.map(str::to_owned), host: host.to_ascii_lowercase(), port })
+    Ok(Account::Sftp { user: user.map(str::to_owned), host: host.to_owned(), port })
 }
 
 /// Splits `HOST` or `HOST:PORT`.
@@ -210,7 +210,7 @@ mod tests {
             (
                 "sftp://u1@Box.example.org:23/backups/",
                 "sftp://u1@box.example.org:23/backups",
-                "u1@box.example.org:backups",
+                "u1@Box.example.org:backups",
             ),
             ("sftp://nas//srv/./a b,c", "sftp://nas//srv/a b,c", "nas:/srv/a b,c"),
             ("sftp://ada@nas/~/-x", "sftp://ada@nas/-x", "ada@nas:-x"),
@@ -221,7 +221,7 @@ mod tests {
         ] {
             let address = RemoteAddress::parse(text).unwrap();
             assert_eq!([address.to_string(), address.argument()], [canonical, argument]);
-            assert_eq!(RemoteAddress::parse(canonical).unwrap(), address);
+            assert_eq!(RemoteAddress::parse(canonical).unwrap().to_string(), canonical);
         }
     }
 
