@@ -9,11 +9,11 @@ use std::{
 };
 
 use env::Disk as _;
-use node_host::{DataDir, host_name, text_file};
+use node_host::{DataDir, host_name, text::word, text_file};
 use tokio::process::Command;
 use zeroize::Zeroizing;
 
-use super::{LoginOptions, Mount, Remote, RemoteAddress, address::Account, programs};
+use super::{LoginOptions, Mount, Remote, RemoteAddress, Supervisor, address::Account, programs};
 use crate::{
     error::CliError,
     terminal::{input, output::Output},
@@ -25,6 +25,10 @@ const SSH_KEY: &str = "ssh_key";
 const KNOWN_HOSTS: &str = "known_hosts";
 const RCLONE_CONFIG: &str = "rclone.conf";
 const MOUNT_LOG: &str = "mount.log";
+/// The line that precedes the contents of an encrypted configuration of rclone.
+const RCLONE_ENCRYPTED: &str = "RCLONE_ENCRYPT_V0:";
+/// The longest path of a socket, less the suffix that ssh adds while it creates one.
+const SOCKET_PATH_BYTES_MAX: usize = 90;
 const FILE_BYTES_MAX: u64 = 1 << 20;
 /// The exit code of rclone for a directory that does not exist.
 const RCLONE_NO_DIRECTORY: i32 = 3;
@@ -126,7 +130,7 @@ impl Login<'_> {
             return Ok(());
         }
         let account = &self.0.address.account;
-        Err(match self.attempt().await {
+        Err(match self.attempt(&[]).await {
             Ok(()) => return Ok(()),
             Err(Refusal::HostKeyChanged) => {
                 CliError::denied(format!("the host key of {account} has changed")).hint(format!(
@@ -151,6 +155,25 @@ impl Login<'_> {
         self.file(MOUNT_LOG)
     }
 
+    /// The last error that a command's mount has had from the remote. The file system reports each as an I/O error.
+    pub fn mount_error(self) -> Option<String> {
+        let log = read(&self.mount_log()).ok()?;
+        let log = String::from_utf8_lossy(&log);
+        // rclone also logs each operation that it refuses for lack of a write cache, which is no fault of the remote.
+        let is_error = |line: &&str| !line.contains(" NOTICE: ") && !line.contains("--vfs-cache-mode");
+        let errors: Vec<&str> = log.lines().filter(is_error).collect();
+        (!errors.is_empty()).then(|| programs::reason(errors.join("\n").as_bytes()))
+    }
+
+    /// The option with which SSH sessions share one connection, because `ufw limit` refuses the sixth in 30 seconds. A
+    /// service does not depend on a command's connection. Returns `None` if ssh or sshfs cannot take the socket's path.
+    pub(super) fn shared_connection(self, supervisor: Supervisor) -> Option<String> {
+        let socket = self.file(if supervisor == Supervisor::Command { "command.sock" } else { "service.sock" });
+        let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-".contains(c);
+        let path = socket.to_str().filter(|path| path.len() <= SOCKET_PATH_BYTES_MAX && path.chars().all(is_plain))?;
+        Some(format!("-oControlPath={path}"))
+    }
+
     fn file(self, name: &str) -> PathBuf {
         self.0.login_dir.join(name)
     }
@@ -161,21 +184,20 @@ impl Login<'_> {
     }
 
     /// Tries the login once. For ssh, the error output distinguishes a changed host key from a rejected key.
-    async fn attempt(self) -> Result<(), Refusal> {
+    async fn attempt(self, ssh_options: &[&str]) -> Result<(), Refusal> {
         let address = &self.0.address;
         if address.is_rclone() {
             return list_with_rclone(address, Some(&self.config())).await.map(drop).map_err(Refusal::Other);
         }
-        let answer = programs::run(&mut ssh(address, &self.config(), &[])).await.map_err(Refusal::Other)?;
-        let errors = String::from_utf8_lossy(&answer.stderr);
-        if answer.status.success() {
-            Ok(())
-        } else if errors.contains("Host key verification failed") {
+        let answer = programs::sftp_errors(&mut ssh(address, &self.config(), ssh_options)).await;
+        let Some(stderr) = answer.map_err(Refusal::Other)? else { return Ok(()) };
+        let errors = String::from_utf8_lossy(&stderr);
+        if errors.contains("Host key verification failed") {
             Err(Refusal::HostKeyChanged)
         } else if errors.contains("Permission denied (") {
             Err(Refusal::KeyNotAccepted)
         } else {
-            Err(Refusal::Other(programs::reason(&answer.stderr)))
+            Err(Refusal::Other(programs::reason(&stderr)))
         }
     }
 
@@ -184,7 +206,12 @@ impl Login<'_> {
     async fn set_up_rclone(self, config: &Path) -> Result<(), CliError> {
         let address = &self.0.address;
         // rclone goes on without a configuration that it cannot find.
-        read(config)?;
+        if read(config)?.split(|byte| *byte == b'\n').any(|line| line.starts_with(RCLONE_ENCRYPTED.as_bytes())) {
+            let message = format!("{} is encrypted, and nobody can type its password for a round", config.display());
+            return Err(CliError::invalid(message).hint(
+                "Save the output of `rclone config show` to a private file, and give that with --rclone-config.",
+            ));
+        }
         let exists = list_with_rclone(address, Some(config)).await.map_err(|why| unreachable_remote(address, &why))?;
         if !exists {
             let created = programs::output_of(&mut rclone("mkdir", address, Some(config))).await;
@@ -216,11 +243,18 @@ impl Login<'_> {
             self.confirm(&host_key, expected, output)?;
             self.write(KNOWN_HOSTS, &host_key.line)?;
         }
+        // This is always a new connection. It stays open for the mounts that follow.
+        let socket = self.shared_connection(Supervisor::Command);
+        let options = socket.as_deref().map_or(Vec::new(), |it| vec![it, "-oControlMaster=yes", "-oControlPersist=10"]);
+        let mut has_asked = false;
         loop {
-            match self.attempt().await {
+            match self.attempt(&options).await {
                 Ok(()) => return Ok(()),
                 Err(Refusal::KeyNotAccepted) if input::can_ask(output) => {
                     output.note_verbatim(&self.key_request()?);
+                    if std::mem::replace(&mut has_asked, true) {
+                        output.note_verbatim(&self.other_key_format());
+                    }
                     if !input::agrees("Have you added it?") {
                         return Err(CliError::cancelled("the SSH key was not added. Nothing was changed"));
                     }
@@ -258,10 +292,21 @@ impl Login<'_> {
         Ok(format!("This line must be in .ssh/authorized_keys of that account:\n{}", key.trim()))
     }
 
+    fn other_key_format(self) -> String {
+        let file = self.file(SSH_KEY).with_extension("pub");
+        format!(
+            "ProFTPD, and a Storage Box on port 22, need the output of `ssh-keygen -e -f {}` instead.",
+            word(&file.to_string_lossy())
+        )
+    }
+
     fn key_not_accepted(self) -> Result<CliError, CliError> {
         let message = format!("{} does not accept this machine's SSH key", self.0.address.account);
-        Ok(CliError::denied(message)
-            .hint(format!("Check the user name, add the key, and run this command again. {}", self.key_request()?)))
+        Ok(CliError::denied(message).hint(format!(
+            "Check the user name, add the key, and run this command again. {}\n{}",
+            self.key_request()?,
+            self.other_key_format()
+        )))
     }
 
     /// Finds the directory that an SFTP address means. Only its last component is created, so that a mistyped path fails.
@@ -330,7 +375,7 @@ fn ssh_config(directory: &Path) -> Result<String, CliError> {
     Ok(format!("IdentityFile \"{path}/{SSH_KEY}\"\nUserKnownHostsFile \"{path}/{KNOWN_HOSTS}\"\n{SSH_OPTIONS}"))
 }
 
-/// A command that starts the SFTP subsystem, and ends at once.
+/// A command that starts the SFTP subsystem.
 fn ssh(address: &RemoteAddress, config: &Path, options: &[&str]) -> Command {
     let mut command = Command::new("ssh");
     command.arg("-F").arg(config).args(options);

@@ -27,13 +27,19 @@ use crate::error::CliError;
 /// The time for a login at which a person may have to type.
 const PROMPT_TIMEOUT: Duration = Duration::from_secs(600);
 const POLL: Duration = Duration::from_millis(20);
-/// Waits until its input is closed, and then unmounts `$1`. sshfs and rclone end by themselves after that.
-const UNMOUNT_AT_EOF: &str = r#"trap '' HUP INT TERM; read -r _; fusermount3 -uzq -- "$1"; rmdir -- "$1""#;
+/// Waits until its input is closed, and then unmounts and removes its arguments. sshfs and rclone end by themselves after
+/// that. AppArmor may forbid `fusermount3` to unmount, but root does not need it.
+const UNMOUNT_AT_EOF: &str = r#"trap '' HUP INT TERM; read -r _
+for point; do fusermount3 -uzq -- "$point" || umount -lic -- "$point"; rmdir -- "$point"; done"#;
+/// A directory in which AppArmor's profile for `fusermount3` allows mounts. It forbids those in `/run`.
+const STAGING_PARENT: &str = "/media";
 /// The server resolves links, so that none leads to a file of this machine. The kernel keeps names for long, because it
 /// looks them up one at a time; sshfs asks the server again after 20 seconds. An upload asks twice for a missing name.
-const SSHFS_OPTIONS: &str = "reconnect,follow_symlinks,fsname=nuthatch-remote,entry_timeout=600,negative_timeout=5";
-/// SSH keeps 2 MB in flight on each connection, which is 66 MB/s at a round trip of 30 ms.
-const SSHFS_CONNECTIONS: &str = "max_conns=4";
+/// Without the workaround, a server that lacks OpenSSH's extensions could not replace a file.
+const SSHFS_OPTIONS: &str =
+    "reconnect,follow_symlinks,fsname=nuthatch-remote,entry_timeout=600,negative_timeout=5,workaround=rename";
+/// SSH keeps 2 MB in flight in each session, which is 66 MB/s at a round trip of 30 ms.
+const SSHFS_SESSIONS: &str = "-omax_conns=4,ControlMaster=auto";
 const RCLONE_OPTIONS: [&str; 5] =
     ["--vfs-cache-mode=off", "--dir-cache-time=20s", "--contimeout=15s", "--timeout=60s", "--low-level-retries=3"];
 
@@ -72,8 +78,7 @@ impl Mount {
             if !is_dead && !is_service {
                 return Ok(None);
             }
-            let unmounted =
-                programs::output_of(tokio::process::Command::new("fusermount3").arg("-uz").arg(point)).await;
+            let unmounted = unmount(point).await;
             unmounted.map_err(|why| CliError::busy(format!("cannot unmount {}: {why}", point.display())))?;
         }
         programs::require(&remote.address)?;
@@ -122,14 +127,20 @@ impl Mount {
                 return Ok(None);
             }
         }
-        let mut command = mount_command(address, config.as_deref(), point, supervisor);
+        let staging = Staging::for_point(point);
+        let first_point = staging.as_ref().map_or(point, |staging| &staging.point);
+        let mut command = mount_command(address, login, first_point, supervisor);
         let log = (supervisor == Supervisor::Command).then(|| open_log(login)).transpose()?;
-        let mut mount = Self::spawn(&mut command, point, log.as_ref())
+        let mut mount = Self::spawn(&mut command, point, staging.as_ref(), log.as_ref())
             .map_err(|error| CliError::file("run", Path::new(command.get_program()), &error))?;
 
         let limit = if login.is_some() { LOGIN_TIMEOUT } else { PROMPT_TIMEOUT };
-        let is_ready = timeout(limit, mount.becomes_ready()).await;
+        let is_ready = timeout(limit, mount.becomes_ready(first_point)).await;
         if is_ready.map_err(|_| unreachable_remote(address, &programs::no_answer()))? {
+            if let Some(staging) = &staging {
+                let moved = staging.move_to(point).await;
+                moved.map_err(|why| CliError::internal(format!("cannot mount at {}: {why}", point.display())))?;
+            }
             mount.forbid_links().await;
             return Ok(Some(mount));
         }
@@ -144,12 +155,15 @@ impl Mount {
     }
 
     /// Starts the mount program, and before it a shell that unmounts `point` when this process closes its pipe or dies.
-    fn spawn(command: &mut Command, point: &Path, log: Option<&File>) -> io::Result<Self> {
+    fn spawn(command: &mut Command, point: &Path, staging: Option<&Staging>, log: Option<&File>) -> io::Result<Self> {
         if let Some(log) = log {
             command.stderr(log.try_clone()?);
         }
         let mut unmounter = Command::new("/bin/sh");
         unmounter.args(["-c", UNMOUNT_AT_EOF, "sh"]).arg(point).process_group(0);
+        if let Some(staging) = staging {
+            unmounter.arg(&staging.point).arg(&staging.directory);
+        }
         let mut unmounter = unmounter.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
         match command.stdin(Stdio::null()).stdout(Stdio::null()).spawn() {
             Ok(program) => Ok(Self { point: point.into(), program, unmounter }),
@@ -159,13 +173,10 @@ impl Mount {
 
     /// Waits until the mount answers, and returns false if the program exits first. sshfs mounts before it logs in, and
     /// answers only afterwards.
-    async fn becomes_ready(&mut self) -> bool {
+    async fn becomes_ready(&mut self, point: &Path) -> bool {
         let clock = SystemClock::new();
         while self.is_running() {
-            if remote_fs::is_mounted(&self.point)
-                && stat(&self.point).await.is_ok()
-                && remote_fs::is_mounted(&self.point)
-            {
+            if remote_fs::is_mounted(point) && stat(point).await.is_ok() && remote_fs::is_mounted(point) {
                 return true;
             }
             clock.sleep(POLL).await;
@@ -213,8 +224,44 @@ impl Drop for Mount {
     }
 }
 
-/// Without a configuration, the mount is read-only, and stays in the terminal's process group so that ssh can ask.
-fn mount_command(address: &RemoteAddress, config: Option<&Path>, point: &Path, supervisor: Supervisor) -> Command {
+/// A place where root makes a mount that AppArmor would forbid at its own point, and from which it is then moved.
+struct Staging {
+    /// It is private, because a service's mount admits every user who can reach it.
+    directory: PathBuf,
+    point: PathBuf,
+}
+
+impl Staging {
+    /// Returns `None` if `point` needs none, or if none can be created.
+    fn for_point(point: &Path) -> Option<Self> {
+        if !point.starts_with("/run") || !os::is_elevated() {
+            return None;
+        }
+        let parent = Path::new(STAGING_PARENT).canonicalize().ok()?;
+        let directory = parent.join(format!(".nuthatch-{}", point.file_name()?.display()));
+        let point = directory.join("remote");
+        private_dir(&point).ok()?;
+        Some(Self { directory, point })
+    }
+
+    /// `mount --move` would fail below a shared mount, which is what systemd makes of all.
+    async fn move_to(&self, point: &Path) -> Result<(), String> {
+        let mut bind = tokio::process::Command::new("mount");
+        programs::output_of(bind.args(["--no-canonicalize", "--bind"]).arg(&self.point).arg(point)).await?;
+        unmount(&self.point).await?;
+        fs::remove_dir(&self.point).and_then(|()| fs::remove_dir(&self.directory)).map_err(|error| error.to_string())
+    }
+}
+
+/// Detaches a mount without asking its remote. Root does not use `fusermount3`, which AppArmor may restrict.
+async fn unmount(point: &Path) -> Result<(), String> {
+    let (program, options) = if os::is_elevated() { ("umount", "-lic") } else { ("fusermount3", "-uz") };
+    programs::output_of(tokio::process::Command::new(program).arg(options).arg(point)).await.map(drop)
+}
+
+/// Without a login, the mount is read-only, and stays in the terminal's process group so that ssh can ask.
+fn mount_command(address: &RemoteAddress, login: Option<Login<'_>>, point: &Path, supervisor: Supervisor) -> Command {
+    let config = login.map(Login::config);
     let is_shared = matches!(supervisor, Supervisor::Service { .. });
     let mut command = Command::new(if address.is_rclone() { "rclone" } else { "sshfs" });
     if let Account::Sftp { port, .. } = address.account {
@@ -222,13 +269,16 @@ fn mount_command(address: &RemoteAddress, config: Option<&Path>, point: &Path, s
         command.args(["-f", "-o", SSHFS_OPTIONS, "-o", &format!("uid={uid},gid={gid}")]);
         command.args(port.map(|port| format!("-oport={port}")));
         command.args(is_shared.then_some("-oallow_other"));
-        match config {
-            Some(config) => command.args(["-o", SSHFS_CONNECTIONS, "-F"]).arg(config),
+        if let Some(socket) = login.and_then(|login| login.shared_connection(supervisor)) {
+            command.arg(SSHFS_SESSIONS).arg(socket);
+        }
+        match &config {
+            Some(config) => command.arg("-F").arg(config),
             None => command.args(["-o", "ro,ConnectTimeout=15,ServerAliveInterval=15"]),
         };
     } else {
         command.arg("mount").args(RCLONE_OPTIONS).args(is_shared.then_some("--allow-other"));
-        match config {
+        match &config {
             Some(config) => command.arg("--ask-password=false").arg("--config").arg(config),
             None => command.arg("--read-only"),
         };

@@ -7,7 +7,11 @@ use std::{
 };
 
 use node_host::text::safe;
-use tokio::{process::Command, time::timeout};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    process::Command,
+    time::timeout,
+};
 
 use super::RemoteAddress;
 use crate::error::CliError;
@@ -16,6 +20,8 @@ use crate::error::CliError;
 pub const LOGIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// The characters that are shown of another program's error.
 const REASON_CHARS_MAX: usize = 300;
+/// The first packet of SFTP, which asks for version 3.
+const SFTP_INIT: [u8; 9] = [0, 0, 0, 5, 1, 0, 0, 0, 3];
 const FUSE_DEVICE: &str = "/dev/fuse";
 
 /// Fails unless this machine can mount the remote.
@@ -51,6 +57,26 @@ pub async fn run(command: &mut Command) -> Result<Output, String> {
         Ok(output) => output.map_err(|error| format!("cannot run {program}: {error}")),
         Err(_) => Err(no_answer()),
     }
+}
+
+/// Begins an SFTP session through ssh. Returns `None` if the server answers, and otherwise the errors of ssh. The exit
+/// code would say nothing, because many servers end a session without one.
+#[env::boxed]
+pub async fn sftp_errors(ssh: &mut Command) -> Result<Option<Vec<u8>>, String> {
+    ssh.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
+    let exchange = async {
+        let mut child = ssh.spawn()?;
+        if let (Some(requests), Some(answers)) = (&mut child.stdin, &mut child.stdout)
+            && requests.write_all(&SFTP_INIT).await.is_ok()
+            // An answer begins with a short length, and the text of an account without SFTP does not.
+            && answers.read_u16().await.is_ok_and(|high_bytes| high_bytes == 0)
+        {
+            return Ok(None);
+        }
+        child.wait_with_output().await.map(|output| Some(output.stderr))
+    };
+    let ended = timeout(LOGIN_TIMEOUT, exchange).await.map_err(|_| no_answer())?;
+    ended.map_err(|error: std::io::Error| format!("cannot run ssh: {error}"))
 }
 
 /// Runs a program that must succeed, and returns its output.

@@ -21,6 +21,7 @@ struct State {
     /// The next fault, and the bytes that may still be uploaded before it.
     planned: Option<(Fault, usize)>,
     is_stalled: bool,
+    connections: usize,
 }
 
 /// A TCP relay in front of a server.
@@ -34,6 +35,7 @@ impl Line {
         let state = Arc::<Mutex<State>>::default();
         let shared = state.clone();
         let address = testkit::proxy::relay(server, move |client, server| {
+            shared.lock().unwrap().connections += 1;
             thread::scope(|scope| {
                 scope.spawn(|| forward(client, server, &shared, Direction::Upload));
                 forward(server, client, &shared, Direction::Download);
@@ -49,6 +51,11 @@ impl Line {
     /// Whether the planned fault has happened.
     pub fn has_failed(&self) -> bool {
         self.state.lock().unwrap().planned.is_none()
+    }
+
+    /// The number of connections so far.
+    pub fn connections(&self) -> usize {
+        self.state.lock().unwrap().connections
     }
 
     pub fn repair(&self) {

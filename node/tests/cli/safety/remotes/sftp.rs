@@ -40,6 +40,7 @@ impl Account {
     fn add_to(&self, household: &Household) {
         self.server.authorize(&hint(&household.add(&["--remote", &self.address]))).unwrap();
         household.add(&["--remote", &self.address, "--host-key", &self.server.fingerprint().unwrap()]).well();
+        assert!(self.line.connections() < 6, "`ufw limit` refuses the sixth of {}", self.line.connections());
     }
 }
 
@@ -68,7 +69,7 @@ pub fn copy_is_added_by_its_advice_and_survives_a_cut_and_a_new_host_key() {
     household.add(&["--remote", &address]).fails(1, "denied", &[&format!("--host-key {fingerprint}")]);
     household.add(&["--remote", &address, "--host-key", "SHA256:other"]).fails(1, "denied", &["names another"]);
     let refused = household.add(&["--remote", &address, "--host-key", &fingerprint]);
-    refused.fails(1, "denied", &["does not accept"]);
+    refused.fails(1, "denied", &["does not accept", "ssh-keygen -e"]);
     server.authorize(&hint(&refused)).unwrap();
     household.add(&["--remote", &format!("{address}/deeper")]).fails(1, "not_found", &["Nothing was added"]);
     assert!(household.listed().is_null() && fleet.path("far").read_dir().unwrap().count() == 0);
@@ -157,6 +158,28 @@ fn slow_node_mounts_by_itself_and_serves_a_promoted_remote() {
     household.assert_remote_is_current();
     node.kill();
     assert!(polls().any(|()| !household.has_mount()), "the mount outlives its node");
+}
+
+/// AppArmor forbids `fusermount3` to mount in `/run`, where the services have their mounts.
+#[test]
+#[ignore = "needs root, FUSE, sshd and sshfs"]
+fn slow_mount_in_run_is_made_elsewhere_and_leaves_nothing_there() {
+    let household = Household::new();
+    let account = Account::of(&household);
+    household.back_up(Noise { mebibytes: 1, seed: 1 });
+    account.add_to(&household);
+    let mounts = tempfile::tempdir_in("/run").unwrap().keep();
+    let config = config(&household);
+    let text = fs::read_to_string(&config).unwrap();
+    put(&config, &text.replace(&household.fleet.file("home/mounts"), mounts.to_str().unwrap()));
+
+    let mut node = Node::start(&config, &["serving "]);
+    let point = mounts.read_dir().unwrap().next().unwrap().unwrap();
+    assert!(!PathBuf::from(format!("/media/.nuthatch-{}", point.file_name().display())).exists());
+    household.back_up(Noise { mebibytes: 1, seed: 2 });
+    household.update();
+    node.kill();
+    assert!(polls().any(|()| fs::remove_dir(&mounts).is_ok()), "the mount outlives its node");
 }
 
 #[test]

@@ -87,6 +87,8 @@ fn copy_survives_a_cut_and_restores_through_rclone() {
 
     add(&household, ADDRESS, "wrong.conf").fails(1, "retry", &["401", "Nothing was changed"]);
     add(&household, "rclone:other:backups", "rclone.conf").fails(1, "retry", &["Nothing was changed"]);
+    put(&household.fleet.path("locked.conf"), "# Encrypted rclone configuration File\n\nRCLONE_ENCRYPT_V0:\nAAAA");
+    add(&household, ADDRESS, "locked.conf").fails(1, "invalid", &["is encrypted", "rclone config show"]);
     assert!(household.listed().is_null() && !household.fleet.path("home/remotes").exists());
     let added = add(&household, ADDRESS, "rclone.conf").well();
     assert!(added["remote"] == ADDRESS && added["write_cache"] == false, "{added}");
