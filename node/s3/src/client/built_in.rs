@@ -1,4 +1,4 @@
-//! The response headers with which the built-in storage extends S3, and the retention of its trash.
+//! The response headers with which the built-in storage extends S3, and the limits that both sides know.
 
 /// The days of running time for which a deleted object is kept.
 pub const RETENTION_DAYS: u64 = 14;
@@ -14,6 +14,10 @@ pub const CAPACITY_HEADER: &str = "x-nuthatch-capacity";
 
 /// In the answer to a HEAD, the part of that which is free.
 pub const FREE_HEADER: &str = "x-nuthatch-free";
+
 /// The longest part of a key that the trash puts into one file name, which an object's name fits. With the time of
 /// deletion it stays below the 143 bytes that eCryptfs and rclone's encryption allow.
 pub const NAME_BYTES_MAX: usize = 96;
+
+/// The size of a test's large upload: a pack, with a last chunk that overfills it.
+pub const LARGE_BYTES: usize = protocol::limits::PACK_BYTES_TARGET + (4 << 20);

@@ -39,6 +39,7 @@ pub use self::{
     access::Access,
     capacity::capacity,
     directory_id::recognise,
+    remote::test_large_upload,
     tls::{TlsAcceptor, TlsFiles},
 };
 use self::{directory::Directory, listener::Listener, trash::Trash};

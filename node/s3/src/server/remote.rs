@@ -1,4 +1,4 @@
-//! Saves round trips where the storage's directory is a mount of sshfs or rclone.
+//! Tests the remote, and saves round trips, where the storage's directory is a mount of sshfs or rclone.
 
 use std::{
     fs, io,
@@ -10,6 +10,9 @@ use std::{
 
 use ::env::Clock as _;
 use node_host::{SystemClock, private_dir};
+
+use super::temp_file::TempFile;
+use crate::client::built_in::{LARGE_BYTES, NAME_BYTES_MAX};
 
 /// The directories that are read at once ahead of a listing. It is more than the threads of sshfs.
 pub const READ_AHEAD_DIRECTORIES: usize = 32;
@@ -49,6 +52,18 @@ impl<T: Clone> Recent<T> {
         *lock() = Some((now, answer.clone()));
         answer
     }
+}
+
+/// Stores and removes a file with the size of a pack and the longest name of the trash, in the way of an upload. A
+/// server before the remote may limit either. It blocks.
+pub fn test_large_upload(directory: &Path) -> io::Result<()> {
+    let time = SystemClock::new().now().0;
+    let stored = directory.join(format!("{:-<NAME_BYTES_MAX$}={time}", "upload-test"));
+    let mut temp_file = TempFile::create(directory.join(format!("upload-test-{time}")))?;
+    temp_file.write(&[vec![0; LARGE_BYTES].into()])?;
+    temp_file.finish()?;
+    temp_file.link(&stored)?;
+    fs::remove_file(stored)
 }
 
 /// Creates the directories for temporary files below `drafts`, so that uploads do not wait for each other.

@@ -157,12 +157,7 @@ impl Login<'_> {
 
     /// The last error that a command's mount has had from the remote. The file system reports each as an I/O error.
     pub fn mount_error(self) -> Option<String> {
-        let log = read(&self.mount_log()).ok()?;
-        let log = String::from_utf8_lossy(&log);
-        // rclone also logs each operation that it refuses for lack of a write cache, which is no fault of the remote.
-        let is_error = |line: &&str| !line.contains(" NOTICE: ") && !line.contains("--vfs-cache-mode");
-        let errors: Vec<&str> = log.lines().filter(is_error).collect();
-        (!errors.is_empty()).then(|| programs::reason(errors.join("\n").as_bytes()))
+        programs::last_mount_error(&String::from_utf8_lossy(&read(&self.mount_log()).ok()?))
     }
 
     /// The option with which SSH sessions share one connection, because `ufw limit` refuses the sixth in 30 seconds. A

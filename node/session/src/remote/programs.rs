@@ -106,3 +106,27 @@ pub fn reason(errors: &[u8]) -> String {
     let line: String = line.trim_end_matches('.').chars().take(REASON_CHARS_MAX).collect();
     safe(&line).to_string()
 }
+
+/// The last line of a running mount's log that tells of a fault of the remote.
+pub fn last_mount_error(log: &str) -> Option<String> {
+    // rclone also logs what it refuses for lack of a write cache, and the removal of a file whose upload has failed.
+    let harmless = [" NOTICE: ", "--vfs-cache-mode", "Dir.Remove error"];
+    let line = log.lines().rfind(|line| !line.trim().is_empty() && !harmless.iter().any(|it| line.contains(it)))?;
+    // It quotes a web server's error page before the status.
+    Some(reason(line.trim_start_matches("</html>: ").as_bytes()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mount_error_is_the_answer_of_the_remote() {
+        let harmless = "2027/01/03 13:14:33 NOTICE: webdav root 'b': it can't stream\n\
+            2027/01/03 13:14:38 ERROR : lock: Can't open for write without --vfs-cache-mode >= writes\n\
+            2027/01/03 13:15:07 ERROR : /: Dir.Remove error: file does not exist\n";
+        assert_eq!(last_mount_error(harmless), None);
+        let refused = "2027/01/03 13:15:00 ERROR : IO error: <html>\r\n</html>: 413 Request Entity Too Large\n";
+        assert_eq!(last_mount_error(&format!("{refused}{harmless}")).unwrap(), "413 Request Entity Too Large");
+    }
+}

@@ -2,8 +2,16 @@
 
 use std::path::Path;
 
+use env::run_blocking;
 use node_host::remote_fs;
-use node_session::{command, error::CliError, remote::Mount, session::OperatorSession, terminal::output::Output};
+use node_s3::server::test_large_upload;
+use node_session::{
+    command,
+    error::CliError,
+    remote::{Login, Mount},
+    session::OperatorSession,
+    terminal::output::Output,
+};
 use protocol::{
     record::{Location, LocationSettings, Storage},
     replicated::CopyRequest,
@@ -40,6 +48,10 @@ impl NewCopy {
     ) -> Result<Added, CliError> {
         let Surroundings { storage, known, earlier, home } = around;
         disk.check_contents(storage, &self.name)?;
+        // An existing copy has shown that it works, and must be able to renew its login while it is full.
+        if remote_fs::is_remote(&disk.mount_point) && disk.is_empty() {
+            Box::pin(test_remote(session, &disk, output)).await?;
+        }
         let old_service = earlier.as_ref().and_then(|earlier| DiskService::find(home, earlier));
         // On a new server, no service has the copy's own port, so it can keep that.
         let locations = known.iter().flat_map(Storage::locations).map(|location| location.storage);
@@ -86,6 +98,18 @@ impl NewCopy {
         added.summary = format!("{}\n{next}", round_text(&self.name, &state));
         Ok(added)
     }
+}
+
+/// Fails, with the remote's own reason, unless it can store a pack.
+async fn test_remote(session: &OperatorSession, disk: &Disk, output: Output) -> Result<(), CliError> {
+    output.status("Testing the remote with an upload of the size of a pack.");
+    let directory = disk.directory.parent().unwrap_or(&disk.mount_point).to_path_buf();
+    let tested = run_blocking(&*session.env().blocking, move || test_large_upload(&directory)).await;
+    tested.map_err(|error| {
+        let why = disk.remote.as_ref().and_then(|remote| Login(remote).mount_error());
+        CliError::invalid(format!("the remote cannot store a pack: {}", why.unwrap_or_else(|| error.to_string())))
+            .hint("It must have space, and accept files of 20 MiB with names of 110 bytes. Nothing was added.")
+    })
 }
 
 /// The settings of a copy on this disk or remote. An adopted copy keeps its own if it stays of the same kind.

@@ -79,8 +79,7 @@ impl Disk {
         let (Some(earlier), Some(remote)) = (earlier, &self.remote) else { return Ok(()) };
         let address = remote.address.to_string();
         let current = earlier.settings.remote().unwrap_or_else(|| earlier.storage.url());
-        let is_empty = matches!(self.marker_file().try_exists(), Ok(false));
-        if address == current || !is_empty {
+        if address == current || !self.is_empty() {
             return Ok(());
         }
         Err(CliError::not_found(format!("{address} holds no copy to adopt")).hint(format!(
@@ -88,6 +87,11 @@ impl Disk {
              command without --adopt.",
             command!("nuthatch storage copy remove {} --yes", &earlier.storage.name)
         )))
+    }
+
+    /// Whether it has no copy yet.
+    pub(super) fn is_empty(&self) -> bool {
+        matches!(self.marker_file().try_exists(), Ok(false))
     }
 
     fn marker_file(&self) -> PathBuf {

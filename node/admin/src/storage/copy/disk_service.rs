@@ -17,7 +17,7 @@ use node_s3::{
 use node_session::{
     child::Process,
     error::CliError,
-    remote::{Mount, Remote, Supervisor},
+    remote::{Login, Mount, Remote, Supervisor},
     session::OperatorSession,
     settings::{Settings, StorageRole},
     storage::{
@@ -216,6 +216,15 @@ impl DiskService {
     /// The remote that it mounts.
     pub fn remote(&self) -> Option<&Remote> {
         self.role.remote.as_ref()
+    }
+
+    /// A sentence about the remote's own reason for a failure, if this machine can know that.
+    pub fn remote_error(&self) -> Option<String> {
+        if self.has_unit() {
+            return Some(format!("`journalctl -u nuthatch-remote@{}` has its errors.", self.role.listen.port()));
+        }
+        let remote = self.remote().filter(|_| self.mount.is_some())?;
+        Some(format!("Its last error was: {}.", Login(remote).mount_error()?))
     }
 
     /// Whether systemd runs it.

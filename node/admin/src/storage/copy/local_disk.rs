@@ -140,7 +140,8 @@ impl LocalDisk {
         }
         disk_identity::check_remote(service.directory(), &self.location, &address).err().unwrap_or_else(|| {
             let check = format!("Check that {address} works and is not full");
-            error.hint(format!("The work so far is kept. {check}, and run this command again."))
+            let reason = service.remote_error().map(|reason| format!(" {reason}")).unwrap_or_default();
+            error.hint(format!("The work so far is kept. {check}, and run this command again.{reason}"))
         })
     }
 }

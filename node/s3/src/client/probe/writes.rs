@@ -4,7 +4,7 @@ use ::env::{ObjectStore as _, TicketedStore as _, store::StoreError};
 use protocol::{ids::Sha256, limits::PUT_TICKET_SECS, time::UnixMillis, wire::PutTicket};
 
 use super::{Probe, ProbeResult};
-use crate::client::{location::invalid, response::BODY_LIMIT};
+use crate::client::{built_in::LARGE_BYTES, location::invalid, response::BODY_LIMIT};
 
 /// The header with which an upload becomes a copy of another object.
 pub const COPY_SOURCE: &str = "x-amz-copy-source";
@@ -14,8 +14,6 @@ const COPY_REMEDY: &str = "A client can copy, and then read, any object that the
     again with --adopt, or `storage copy add` for a copy.";
 /// The number of objects whose listing is checked.
 const LISTED_OBJECTS: usize = 4;
-/// The size of the large upload: a pack, with a last chunk that overfills it.
-const LARGE_BYTES: usize = protocol::limits::PACK_BYTES_TARGET + (4 << 20);
 
 /// Checks that a new object can be read at once, and that it is listed at once. Returns one result for each.
 pub async fn kept(probe: &Probe<'_>) -> Result<[ProbeResult; 2], StoreError> {

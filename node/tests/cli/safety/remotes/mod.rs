@@ -95,10 +95,10 @@ impl Household {
         table.lines().any(|line| line.contains(own) && line.contains(" - fuse."))
     }
 
-    /// Gives the tmpfs at `far` more space.
-    fn enlarge_remote(&self) {
-        let enlarged = run(Command::new("mount").args(["-o", "remount,size=64m"]).arg(self.fleet.path("far")));
-        assert_eq!(enlarged.code, 0, "{enlarged:?}");
+    /// Changes the size of the tmpfs at `far`.
+    fn resize_remote(&self, size: &str) {
+        let resized = run(Command::new("mount").arg(format!("-oremount,size={size}")).arg(self.fleet.path("far")));
+        assert_eq!(resized.code, 0, "{resized:?}");
     }
 }
 

@@ -114,10 +114,11 @@ pub fn copy_is_added_by_its_advice_and_survives_a_cut_and_a_new_host_key() {
 #[ignore = "needs root, FUSE, sshd and sshfs"]
 fn full_remote_keeps_its_snapshots_and_stops_no_backup() {
     let household = Household::new();
-    let _disk = SmallDisk::mount(household.fleet.path("far"), "4m");
+    let _disk = SmallDisk::mount(household.fleet.path("far"), "64m");
     let account = Account::of(&household);
     household.back_up(Noise { mebibytes: 1, seed: 1 });
     account.add_to(&household);
+    household.resize_remote("4m");
 
     household.back_up(Noise { mebibytes: 5, seed: 2 });
     let full = household.copy(&["run", "box"]);
@@ -125,7 +126,7 @@ fn full_remote_keeps_its_snapshots_and_stops_no_backup() {
     household.back_up(Noise { mebibytes: 1, seed: 1 });
     household.assert_remote_is_current();
 
-    household.enlarge_remote();
+    household.resize_remote("64m");
     household.back_up(Noise { mebibytes: 1, seed: 3 });
     household.update();
 }

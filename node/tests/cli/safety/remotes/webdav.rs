@@ -120,14 +120,17 @@ fn slow_full_remote_is_never_called_up_to_date() {
     let _disk = SmallDisk::mount(household.fleet.path("far"), "4m");
     let _server = Server::of(&household);
     household.back_up(Noise { mebibytes: 1, seed: 1 });
+    add(&household, ADDRESS, "rclone.conf").fails(1, "invalid", &["cannot store a pack", "Nothing was added"]);
+    household.resize_remote("64m");
     add(&household, ADDRESS, "rclone.conf").well();
+    household.resize_remote("4m");
 
     household.back_up(Noise { mebibytes: 5, seed: 2 });
-    household.copy(&["run", "box"]).fails(1, "retry", &["is not full"]);
+    household.copy(&["run", "box"]).fails(1, "retry", &["is not full", "Its last error was"]);
     household.back_up(Noise { mebibytes: 1, seed: 1 });
     household.assert_remote_is_current();
 
-    household.enlarge_remote();
+    household.resize_remote("64m");
     household.back_up(Noise { mebibytes: 1, seed: 3 });
     household.update();
 }
