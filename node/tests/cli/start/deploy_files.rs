@@ -35,8 +35,9 @@ fn value<'a>(unit: &'a str, key: &str) -> Option<&'a str> {
 #[test]
 fn units_use_existing_commands_and_matching_examples() {
     let units = units();
-    assert_eq!(units.len(), 8, "{units:?}");
-    for (name, unit) in units.iter().filter(|(name, _)| name.ends_with(".service")) {
+    assert_eq!(units.len(), 9, "{units:?}");
+    let runs_the_program = |name: &str| name.ends_with(".service") && name != "nuthatch-disk@.service";
+    for (name, unit) in units.iter().filter(|(name, _)| runs_the_program(name)) {
         let command = value(unit, "ExecStart").unwrap();
         let words: Vec<OsString> = command.split(' ').map(OsString::from).collect();
         cli::parse(words).unwrap_or_else(|_| panic!("{name}: {command:?} is not a command"));
@@ -137,6 +138,20 @@ fn units_that_back_up_hide_no_files_or_attributes() {
             assert!(value(&unit, "CapabilityBoundingSet").is_none_or(|set| set.contains(needed)), "{name}: {needed}");
         }
     }
+}
+
+#[test]
+fn an_upgrade_ties_an_installed_storage_to_its_disk_once() {
+    let root = tempfile::tempdir().unwrap();
+    let drop_in = root.path().join("etc/systemd/system/nuthatch-storage.service.d/setup.conf");
+    let mounts = r"After=mnt-usb\x2d1-nuthatch.mount mnt-usb\x2d1.mount mnt.mount";
+    put(&drop_in, &format!("[Unit]\n{mounts}\n[Service]\n"));
+    for _ in 0..2 {
+        let done = run(Command::new(deploy().join("debian/postinst")).arg("configure").env("DPKG_ROOT", root.path()));
+        assert_eq!(done.code, 0, "{done:?}");
+    }
+    let watcher = r"Wants=nuthatch-disk@mnt-usb\x2d1-nuthatch.service";
+    assert_eq!(std::fs::read_to_string(drop_in).unwrap(), format!("[Unit]\n{mounts}\n{watcher}\n[Service]\n"));
 }
 
 #[test]

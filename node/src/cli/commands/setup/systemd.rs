@@ -72,16 +72,21 @@ pub async fn stop(state: &State) -> Result<(), CliError> {
     run("systemctl", &args).await
 }
 
-/// The settings that let the sandboxed unit use a directory of its own choosing.
+/// The settings that let the sandboxed unit use a directory of its own choosing. The sandbox keeps the mount that it has
+/// started with, so `nuthatch-disk@` watches the disk. `deploy/debian/postinst` adds that unit to earlier drop-ins.
 fn drop_in(directory: &Path, (uid, gid): (u32, u32)) -> String {
     let path = directory.to_string_lossy().replace('%', "%%");
     // systemd never retries a start whose requirement has failed, and `WantsMountsFor=` needs version 256.
     let mounts = directory.ancestors().filter_map(mount_unit).collect::<Vec<_>>().join(" ");
+    let own_mount = mount_unit(directory);
+    let instance = own_mount.as_deref().and_then(|unit| unit.strip_suffix(".mount"));
+    let watcher = instance.map(|instance| format!("Wants=nuthatch-disk@{instance}.service\n")).unwrap_or_default();
     format!(
         "# Written by `nuthatch setup`.\n\
          [Unit]\n\
          Wants={mounts}\n\
          After={mounts}\n\
+         {watcher}\
          # It keeps trying while its disk is missing.\n\
          StartLimitIntervalSec=0\n\n\
          [Service]\n\
@@ -101,9 +106,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_storage_asks_for_its_mount_without_requiring_it() {
+    fn the_storage_follows_its_mount_without_requiring_it() {
         let text = drop_in(Path::new("/mnt/usb-1 %.d"), (1, 1));
         let mounts = r"mnt-usb\x2d1\x20\x25.d.mount mnt.mount";
         assert!(text.contains(&format!("\nWants={mounts}\nAfter={mounts}\n")) && !text.contains("Requires"), "{text}");
+        assert!(text.lines().any(|line| line == r"Wants=nuthatch-disk@mnt-usb\x2d1\x20\x25.d.service"), "{text}");
     }
 }
