@@ -71,6 +71,21 @@ pub fn file_time(at: FileTime) -> String {
     ZONE.get().and_then(|zone| in_zone(at.secs, zone)).unwrap_or_else(|| at.to_string())
 }
 
+/// Rewrites the UTC times in an orchestrator's message as [`time`] shows them.
+pub fn with_local_times(message: &str) -> String {
+    ZONE.get().map_or_else(|| message.to_owned(), |zone| with_times_in(message, zone))
+}
+
+fn with_times_in(message: &str, zone: &TimeZone) -> String {
+    let convert = |piece: &str| {
+        let start = piece.len().checked_sub("2026-01-31 12:00:00 UTC".len())?;
+        let (before, time) = piece.split_at_checked(start)?;
+        let at: Timestamp = format!("{}Z", time.strip_suffix(" UTC")?).parse().ok()?;
+        Some(format!("{before}{}", in_zone(at.as_second(), zone)?))
+    };
+    message.split_inclusive(" UTC").map(|piece| convert(piece).unwrap_or_else(|| piece.to_owned())).collect()
+}
+
 /// Formats seconds since 1970, unless they lie beyond the year 9999.
 fn in_zone(seconds: i64, zone: &TimeZone) -> Option<String> {
     let local = Timestamp::from_second(seconds).ok()?.to_zoned_datetime(zone.clone());
@@ -145,6 +160,10 @@ mod tests {
         assert_eq!(in_zone(1_769_860_800, &berlin).unwrap(), "2026-01-31 13:00:00 CET");
         assert_eq!(in_zone(1_769_860_800, &TimeZone::UTC).unwrap(), "2026-01-31 12:00:00 UTC");
         assert_eq!(in_zone(i64::MAX, &berlin), None);
+        assert_eq!(
+            with_times_in("Days are in UTC. It is late since 2026-01-31 23:30:00 UTC.", &berlin),
+            "Days are in UTC. It is late since 2026-02-01 00:30:00 CET."
+        );
     }
 
     #[test]

@@ -64,3 +64,9 @@ pub use self::{
     net::UdpNet,
     os::{FileLock, host_name, lock_file, private_dir, sync_dir},
 };
+
+/// The container image exists only for Linux.
+#[cfg(not(target_os = "linux"))]
+pub fn is_in_own_image() -> bool {
+    false
+}
