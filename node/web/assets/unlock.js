@@ -11,6 +11,8 @@
     button.hidden = secs === 0;
     document.getElementById("unlock").hidden = secs > 0;
     if (secs > 0) setTimeout(tick, 1000);
+    // A download would now fail, whereas a plain link leads to the unlock form.
+    else for (const link of document.querySelectorAll("a[download]")) link.removeAttribute("download");
   };
   tick();
 }

@@ -6,6 +6,8 @@ use askama::Template;
 use node_host::text::{path_word, safe, word};
 use protocol::path::{OsStr, OsStrExt as _};
 
+use crate::page::Page;
+
 /// A command line with a button to copy it. Templates insert it with `|safe`; it escapes its own text.
 #[derive(Debug, Clone, Template)]
 #[template(path = "command.html")]
@@ -24,10 +26,11 @@ pub(super) struct CommandLine {
 #[derive(Template)]
 #[template(
     ext = "html",
-    source = r#"<details class="cli"><summary>Show the command</summary>{{ command|safe }}</details>"#
+    source = r#"{% if is_shown %}<details class="cli"><summary>Show the command</summary>{{ command|safe }}</details>{% endif %}"#
 )]
 pub(super) struct Folded<'a> {
     command: &'a CommandLine,
+    is_shown: bool,
 }
 
 impl CommandLine {
@@ -42,6 +45,13 @@ impl CommandLine {
             needs_separator: false,
             earlier: String::new(),
         }
+    }
+
+    pub(super) fn with_sudo(mut self, needs_sudo: bool) -> Self {
+        if needs_sudo {
+            self.command.insert_str(0, "sudo ");
+        }
+        self
     }
 
     /// Adds an option that says where the keys are. Such options come last.
@@ -79,8 +89,9 @@ impl CommandLine {
         Self { earlier: format!("{}{joint}\n{}", self.text(), next.earlier), ..next }
     }
 
-    pub(super) fn folded(&self) -> Folded<'_> {
-        Folded { command: self }
+    /// The command as an alternative to a button or a form. A household's page leaves it out.
+    pub(super) fn folded(&self, page: &Page) -> Folded<'_> {
+        Folded { command: self, is_shown: !page.is_household() }
     }
 
     /// The command line as plain text.

@@ -18,6 +18,7 @@ use axum::{
     http::{StatusCode, request::Parts},
     response::{Html, IntoResponse as _, Redirect, Response},
 };
+use node_host::human;
 use node_session::error::CliError;
 use protocol::ids::ClientId;
 use tokio::time::Instant;
@@ -46,6 +47,10 @@ pub(super) struct Site {
     pub(super) own_client: Option<ClientId>,
     pub(super) has_my_backups: bool,
     pub(super) is_service: bool,
+    /// Whether the service is a household's, which has one password and shows only what a household needs.
+    pub(super) is_household: bool,
+    /// Whether the admin's keys belong to root, although the server does not run as root.
+    pub(super) needs_sudo: bool,
     /// Whether the server has only the enrollment pages.
     pub(super) is_enrollment: bool,
     /// The last known role.
@@ -166,6 +171,23 @@ impl Page {
         self.site.is_service
     }
 
+    pub(super) fn is_household(&self) -> bool {
+        self.site.is_household
+    }
+
+    /// Whether the page has the forms of an admin. If it is locked, a form asks for the passphrase when it is sent.
+    pub(super) fn offers_changes(&self) -> bool {
+        self.is_admin() || self.can_unlock()
+    }
+
+    /// Makes a household's locked page ask for the password, where other pages offer a command instead of their form.
+    pub(super) fn unlock_for_household(&self) -> Result<(), PageError> {
+        if self.is_household() && self.can_unlock() {
+            return Err(CliError::denied("the page is locked").into());
+        }
+        Ok(())
+    }
+
     /// Whether the passphrase would give this browser an admin's pages.
     pub(super) fn can_unlock(&self) -> bool {
         self.site.has_admin_key.load(Relaxed) && self.session.locks_at.is_none()
@@ -202,15 +224,16 @@ impl Page {
     }
 
     pub(super) fn tabs(&self) -> Vec<Tab> {
+        let is_full = self.sees_cluster() && !self.is_household();
         let all = [
-            ("fleet", "Fleet", self.site.cluster.is_some()),
+            ("fleet", "Machines", self.site.cluster.is_some()),
             ("alerts", "Alerts", self.sees_cluster()),
-            ("report", "Report", self.sees_cluster()),
+            ("report", "Report", is_full),
             ("storage", "Storage", self.sees_cluster()),
-            ("policies", "Policies", self.sees_cluster()),
-            ("tokens", "Tokens", self.sees_cluster()),
+            ("policies", "Policies", is_full),
+            ("tokens", "Tokens", is_full),
             ("orchestrators", "Orchestrators", self.sees_cluster() && !self.site.has_one_orchestrator.load(Relaxed)),
-            ("audit", "Audit log", self.is_admin() || self.session.locks_at.is_some()),
+            ("audit", "Audit log", is_full && (self.is_admin() || self.session.locks_at.is_some())),
             ("my-backups", "My backups", self.site.has_my_backups),
             ("restore", "Restore", self.site.has_restore),
         ];
@@ -224,7 +247,7 @@ impl Page {
 
     /// Starts the command line of an operator's command, such as `order backup`.
     pub(super) fn operator_command(&self, command: &str) -> CommandLine {
-        CommandLine::new(command).located("--home", self.site.home.as_deref())
+        CommandLine::new(command).with_sudo(self.site.needs_sudo).located("--home", self.site.home.as_deref())
     }
 
     /// Starts the command line of a client's command, such as `restore`.
@@ -288,7 +311,13 @@ impl Prose {
         }
     }
 
+    /// Shows the times in the text in the zone of the rest of the page.
     pub(super) fn new(text: &str) -> Self {
+        let localize = |(text, code): (String, String)| (human::with_local_times(&text), code);
+        Self { parts: Self::in_utc(text).parts.into_iter().map(localize).collect() }
+    }
+
+    pub(super) fn in_utc(text: &str) -> Self {
         let text = node_session::advice::render_for_fleet(text.trim());
         let text = node_host::text::printable(&text);
         // The pieces alternate between plain text and code.

@@ -19,8 +19,6 @@ fn date(day: UnixMillis) -> String {
 #[derive(Template)]
 #[template(path = "fleet/strip.html")]
 pub(super) struct Strip {
-    /// The job whose good days it shows, if the machine has named jobs.
-    pub(super) job: Option<String>,
     summary: String,
     days: Vec<Day>,
 }
@@ -46,9 +44,9 @@ impl Strip {
         };
         let good = activity.good.count_ones();
         let failed = activity.failed.count_ones();
-        let subject = job.as_ref().map_or_else(|| "Backed up".into(), |job| format!("The job {job} backed up"));
+        let subject = job.map_or_else(|| "Backed up".into(), |job| format!("The job {job} backed up"));
         let summary = format!("{subject} on {good} of the last {} days, with failures on {failed}", Activity::DAYS);
-        Self { job, summary, days: activity.days().enumerate().map(day).collect() }
+        Self { summary, days: activity.days().enumerate().map(day).collect() }
     }
 }
 

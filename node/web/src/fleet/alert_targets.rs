@@ -133,6 +133,7 @@ impl TargetForm {
 }
 
 pub(super) async fn show(page: Page) -> Result<Response, PageError> {
+    page.unlock_for_household()?;
     let form = TargetForm { name: "admin".into(), service: "ntfy".into(), ..TargetForm::default() };
     render(&TargetPage::new(page, form))
 }

@@ -1,7 +1,15 @@
 //! The machine that the address of a page names.
 
+use actors_client::LocalLink;
 use node_session::lookup::clients;
-use protocol::{ids::ClientId, wire::ClientStatus};
+use protocol::{
+    ids::ClientId,
+    local::{
+        Request,
+        files::{FileRequest, KnownSnapshots},
+    },
+    wire::ClientStatus,
+};
 
 use super::{
     Fleet,
@@ -31,6 +39,23 @@ impl Chosen {
         let enrollment = &client.enrollment;
         let word = command_name(all, client);
         Ok(Self { id: enrollment.client, name: shown(&enrollment.name), word, client: client.clone() })
+    }
+
+    /// Whether a household's service runs on this machine, which the agent beside it tells by its newest snapshot.
+    pub(super) async fn is_households_server(&self, fleet: &Fleet) -> bool {
+        if !fleet.is_household {
+            return false;
+        }
+        let agent = LocalLink::new(node_host::local::dialer());
+        let request = Request::Files(FileRequest::KnownSnapshots);
+        let known = read(agent.call::<KnownSnapshots>(&request)).await;
+        known.is_ok_and(|known| known.list.records.last().is_some_and(|newest| newest.client == self.id))
+    }
+
+    /// Whether the machine has accepted its domain's recovery key, so that the fifteen words can replace it.
+    pub(super) fn has_recovery_key(&self) -> bool {
+        let has_accepted = self.client.custody().is_some_and(|custody| custody.escrow.is_some());
+        has_accepted && self.client.health().as_ref().is_some_and(control::escrow::has_recovery_key)
     }
 
     /// The path of the machine's page with `below` appended, without the site's prefix.

@@ -1,4 +1,4 @@
-//! The two answers to a hold: restoring from the held snapshot, and releasing the hold.
+//! The preview and the release of a hold.
 //!
 //! A hold keeps a snapshot from expiring while newer ones lack its data.
 
@@ -11,18 +11,10 @@ use axum::{
     http::StatusCode,
     response::{IntoResponse as _, Response},
 };
-use node_admin::{
-    client::holds::{self, CONSEQUENCE},
-    order::parse_restore_source,
-};
-use node_session::{command, error::CliError};
-use protocol::replicated::SnapshotRecord;
+use node_admin::client::holds::{self, CONSEQUENCE};
 use serde::Deserialize;
 
-use super::{
-    Fleet, Shared, chosen::Chosen, machine_actions::ONE_DAY, policy_preview::Expiring, read, read_within,
-    widgets::Moment,
-};
+use super::{Fleet, Shared, chosen::Chosen, policy_preview::Expiring, read_within};
 use crate::{
     command::CommandLine,
     error::PageError,
@@ -123,88 +115,4 @@ pub(super) async fn release(
     let error = PageError::invalid("nothing was released, because the snapshots have changed since the preview");
     let current = ReleasePage { error: Some(error), ..ReleasePage::new(page, machine, snapshot, &preview) };
     Ok((StatusCode::CONFLICT, render(&current)?).into_response())
-}
-
-#[derive(Template)]
-#[template(path = "fleet/order_restore.html")]
-struct RestorePage {
-    page: Page,
-    machine: Chosen,
-    snapshot: String,
-    taken: Moment,
-    path: String,
-    may_order: bool,
-    /// The command that restores the whole snapshot on the machine itself.
-    command: CommandLine,
-    error: Option<PageError>,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-pub(super) struct RestoreForm {
-    /// The snapshot's full id.
-    snapshot: String,
-    path: String,
-}
-
-/// Whether this page may order a machine to restore. The web service never may, although its role could: its password
-/// is shared, and a restore writes files on the machine.
-fn may_order_restore(page: &Page) -> bool {
-    page.may_order() && !page.is_service()
-}
-
-impl RestorePage {
-    async fn load(fleet: &Fleet, page: Page, wanted: &str, form: &RestoreForm) -> Result<Self, PageError> {
-        let machine = Chosen::find(fleet, wanted).await?;
-        let snapshots: Vec<SnapshotRecord> = read(fleet.session.operator.snapshots(machine.id)).await?;
-        let snapshot = snapshots.iter().find(|snapshot| snapshot.id.to_string() == form.snapshot);
-        let snapshot = snapshot.ok_or_else(|| PageError::not_found("this machine has no such snapshot"))?;
-        Ok(Self {
-            snapshot: form.snapshot.clone(),
-            taken: Moment::new(snapshot.taken_at(), fleet.now()),
-            path: form.path.clone(),
-            may_order: may_order_restore(&page),
-            command: CommandLine::new("restore").arg(snapshot.id.short()).arg("restored"),
-            error: None,
-            page,
-            machine,
-        })
-    }
-
-    async fn order(&self, fleet: &Fleet) -> Result<Response, PageError> {
-        let address = format!("{}:{}", self.snapshot, self.path.trim());
-        let source = parse_restore_source(address.as_ref())?;
-        fleet.session.operator.order_restore(self.machine.id, &source, ONE_DAY).await?;
-        let text = format!("Ordered {} to restore. Recent orders shows where the files are.", self.machine.name);
-        let command = self.page.operator_command("order restore").arg(&self.machine.word).arg(address);
-        Ok(self.page.done(&self.machine.path(""), text, command))
-    }
-}
-
-pub(super) async fn offer_restore(
-    State(fleet): Shared,
-    page: Page,
-    Path(wanted): Path<String>,
-    Query(form): Query<RestoreForm>,
-) -> Result<Response, PageError> {
-    // A link must not fill in a path that the user did not type.
-    let form = RestoreForm { path: String::new(), ..form };
-    render(&RestorePage::load(&fleet, page, &wanted, &form).await?)
-}
-
-pub(super) async fn order_restore(
-    State(fleet): Shared,
-    page: Page,
-    Path(wanted): Path<String>,
-    Form(form): Form<RestoreForm>,
-) -> Result<Response, PageError> {
-    if !may_order_restore(&page) {
-        let refusal = CliError::denied("this page cannot order a restore");
-        return Err(refusal.hint(format!("An admin can do it with {}.", command!("nuthatch order restore"))).into());
-    }
-    let offer = RestorePage::load(&fleet, page, &wanted, &form).await?;
-    match offer.order(&fleet).await {
-        Ok(response) => Ok(response),
-        Err(error) => Ok((error.status, render(&RestorePage { error: Some(error), ..offer })?).into_response()),
-    }
 }

@@ -1,17 +1,13 @@
-//! The page of one machine: its health issues, its running backup, its jobs, its snapshots and its orders.
+//! The page of one machine: its health issues, its running backup, its jobs, its history and its orders.
 
 use std::time::Duration;
 
 use askama::Template;
 use axum::{
-    extract::{Path, Query, State},
+    extract::{Path, State},
     response::Response,
 };
-use control::{
-    health::verdict::Grade,
-    policy::Layers,
-    snapshots::{JobNames, has_named_job},
-};
+use control::{health::verdict::Grade, policy::Layers};
 use node_admin::{
     client::summary,
     order::{Authors, answer_text, describe_restore, outcome, task_name},
@@ -24,8 +20,7 @@ use node_session::{
 };
 use protocol::{
     record::{Order, Selector},
-    replicated::{PassedCheck, SnapshotRecord},
-    time::UnixMillis,
+    replicated::SnapshotRecord,
     wire::{ClientStatus, OrderStatus},
 };
 
@@ -38,7 +33,7 @@ use super::{
     runs::Runs,
     simple_settings::Summary,
     standing::{Facts, Machine},
-    widgets::{Badge, Issue, Moment, Paged, Pager, label, shown},
+    widgets::{Badge, Issue, Moment, label, shown},
 };
 use crate::{
     command::CommandLine,
@@ -48,7 +43,9 @@ use crate::{
 
 /// The most recent orders that the page lists.
 const ORDERS_MAX: usize = 5;
-/// The most held snapshots that are offered above the table, which marks all of them.
+/// The orders are unfolded for this long after the newest was given.
+const ORDERS_OPEN_SECS: u64 = 3600;
+/// The most held snapshots that are offered. The page of the snapshots marks all of them.
 const HELD_MAX: usize = 10;
 /// Only all orchestrators together know whether a client is connected. The page does not wait for one that is down.
 const CONNECTION_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -61,10 +58,10 @@ const CLIENTS_PER_SECOND: usize = 1000;
 /// The label of each action whose command the page shows.
 const BUTTONS: [(&str, Action); 8] = [
     ("Back up now", Action::Backup),
-    ("Verify", Action::Verify),
+    ("Check", Action::Verify),
     ("Pause", Action::Pause),
     ("Resume", Action::Resume),
-    ("Diagnose", Action::Diagnose),
+    ("Show its errors", Action::Diagnose),
     ("Silence alerts (admins)", Action::Silence),
     ("Add a tag (admins)", Action::Tag),
     ("Revoke (admins)", Action::Revoke),
@@ -89,37 +86,34 @@ struct MachinePage {
     /// The seconds between two updates of the page.
     refresh_secs: usize,
     issues: Vec<Issue>,
-    /// Empty for a machine without named jobs.
-    jobs: Vec<JobRow>,
+    jobs: Vec<JobCard>,
     /// Whether its checks are unknown, as after a rebuild.
     is_report_lost: bool,
-    /// Whether the table of snapshots has a column for their jobs.
-    shows_jobs: bool,
     details: Vec<(&'static str, String)>,
     /// The last passed check of each location, and what it read.
     checks: Vec<(Moment, String)>,
-    /// The settings of each job. It is empty if the policies cannot be read.
-    settings: Vec<Summary>,
     /// The first and the last date on which a pause can end.
     pause_dates: (String, String),
     held: Vec<SnapshotRow>,
     snapshot_count: String,
-    snapshots: Vec<SnapshotRow>,
-    pager: Pager,
     orders: Vec<OrderRow>,
     runs: Option<Runs>,
     commands: Vec<(&'static str, CommandLine)>,
 }
 
+/// The state and the settings of one job.
+struct JobCard {
+    name: String,
+    /// `None` if the orchestrators do not judge the job by itself, as on a machine that has only `main`.
+    state: Option<JobRow>,
+    /// `None` if the policies cannot be read.
+    settings: Option<Summary>,
+}
+
 struct SnapshotRow {
     id: String,
     full_id: String,
-    job: String,
-    time: String,
     age: Moment,
-    added: String,
-    is_complete: bool,
-    is_held: bool,
 }
 
 struct OrderRow {
@@ -134,15 +128,12 @@ struct OrderRow {
     notes: Vec<Prose>,
     /// Whether the result may arrive at any moment.
     is_awaited: bool,
+    is_recent: bool,
 }
 
 impl MachinePage {
-    /// The link that restores a snapshot: the Restore pages if the server runs on this machine, and otherwise the form
-    /// that orders the machine to restore.
-    fn restore_href(&self, snapshot: &SnapshotRow) -> String {
-        let is_own = self.page.is_own_machine(self.machine.id);
-        let path = if is_own { "/restore".into() } else { self.machine.path("/restore") };
-        format!("{}{path}?snapshot={}", self.page.base, snapshot.full_id)
+    fn has_recent_order(&self) -> bool {
+        self.orders.iter().any(|order| order.is_recent)
     }
 
     fn release_command(&self, snapshot: &SnapshotRow) -> CommandLine {
@@ -150,19 +141,20 @@ impl MachinePage {
     }
 }
 
-impl SnapshotRow {
-    fn new(snapshot: &SnapshotRecord, names: &JobNames, now: UnixMillis) -> Self {
-        Self {
-            id: snapshot.id.short(),
-            full_id: snapshot.id.to_string(),
-            job: names.label(snapshot),
-            time: human::time(snapshot.taken_at()),
-            age: Moment::new(snapshot.taken_at(), now),
-            added: human::bytes(snapshot.commit.bytes_stored),
-            is_complete: snapshot.commit.complete,
-            is_held: snapshot.is_held(),
+/// Joins the states of a machine's jobs with their settings. Every machine gets at least one card.
+fn job_cards(states: Vec<JobRow>, settings: Vec<Summary>) -> Vec<JobCard> {
+    let card = |state: JobRow| JobCard { name: state.name.clone(), state: Some(state), settings: None };
+    let mut cards: Vec<JobCard> = states.into_iter().map(card).collect();
+    for summary in settings {
+        match cards.iter_mut().find(|card| card.name == summary.job.as_str()) {
+            Some(card) => card.settings = Some(summary),
+            None => cards.push(JobCard { name: summary.job.to_string(), state: None, settings: Some(summary) }),
         }
     }
+    if cards.is_empty() {
+        cards.push(JobCard { name: "main".into(), state: None, settings: None });
+    }
+    cards
 }
 
 impl OrderRow {
@@ -184,11 +176,22 @@ impl OrderRow {
             None if now < order.expires => Badge::new("info", "pending"),
             None => Badge::new("neutral", "expired"),
         };
-        let task = label(&task_name(order.task).replace('-', " "));
+        let task = label(&task_name(order.task).replace("verify", "check").replace('-', " "));
+        let is_recent = is_awaited || now < order.given.plus_secs(ORDERS_OPEN_SECS);
         let given = Moment::new(order.given, now);
         let outcome = answer.map(|answer| answer_text(order.task, answer)).unwrap_or_default();
         let notes = describe_restore(order, status).iter().map(|note| Prose::new(note)).collect();
-        Self { task, given, author: shown(&authors.name(status)), badge, outcome, details, notes, is_awaited }
+        Self {
+            task,
+            given,
+            author: shown(&authors.name(status)),
+            badge,
+            outcome,
+            details,
+            notes,
+            is_awaited,
+            is_recent,
+        }
     }
 }
 
@@ -261,12 +264,7 @@ async fn job_settings(fleet: &Fleet, page: &Page, client: &ClientStatus) -> Vec<
     }
 }
 
-pub(super) async fn show(
-    State(fleet): Shared,
-    page: Page,
-    Path(wanted): Path<String>,
-    Query(paged): Query<Paged>,
-) -> Result<Response, PageError> {
+pub(super) async fn show(State(fleet): Shared, page: Page, Path(wanted): Path<String>) -> Result<Response, PageError> {
     let operator = &fleet.session.operator;
     let (all, knows_connection) = list_clients(&fleet).await?;
     let chosen = Chosen::among(&all, &wanted)?;
@@ -285,10 +283,11 @@ pub(super) async fn show(
         || orders.iter().any(|order| order.is_awaited);
 
     snapshots.sort_by_key(|snapshot| std::cmp::Reverse(snapshot.taken_at()));
-    let pager = Pager::new(snapshots.len(), &paged.page, &format!("{}/fleet/{}", page.base, chosen.id));
-    let names = JobNames::of_client(client);
-    let snapshot_row = |snapshot: &SnapshotRecord| SnapshotRow::new(snapshot, &names, now);
-    let check_row = |passed: &PassedCheck| (Moment::new(passed.at, now), check::scope_text(passed));
+    let snapshot_row = |snapshot: &SnapshotRecord| SnapshotRow {
+        id: snapshot.id.short(),
+        full_id: snapshot.id.to_string(),
+        age: Moment::new(snapshot.taken_at(), now),
+    };
     render(&MachinePage {
         facts: machine.facts(now),
         may_be_lost: machine.verdict.grade == Grade::Late || (client.revoked && !client.is_ended()),
@@ -296,17 +295,13 @@ pub(super) async fn show(
         is_paused: machine.is_paused(now),
         refresh_secs: refresh_secs(is_busy, all.len()),
         issues: machine.health.issues.iter().map(|it| Issue::new(it.severity, &it.text, &it.advice)).collect(),
-        jobs: JobRow::of_health(&machine.health, now),
+        jobs: job_cards(JobRow::of_health(&machine.health, now), settings),
         is_report_lost: activity::is_report_lost(&machine.health),
-        shows_jobs: has_named_job(&snapshots),
         details: details(&machine, domain, knows_connection),
-        checks: client.passed_checks().iter().map(check_row).collect(),
-        settings,
+        checks: client.passed_checks().iter().map(|it| (Moment::new(it.at, now), check::scope_text(it))).collect(),
         pause_dates: pause_dates(now),
         held: snapshots.iter().filter(|snapshot| snapshot.is_held()).take(HELD_MAX).map(snapshot_row).collect(),
-        snapshot_count: human::count(snapshots.len() as u64),
-        snapshots: snapshots[pager.range.clone()].iter().map(snapshot_row).collect(),
-        pager,
+        snapshot_count: human::counted(snapshots.len() as u64, "snapshot"),
         orders,
         runs,
         commands: BUTTONS.map(|(label, action)| (label, action.command(&page, &chosen.word, "TAG"))).to_vec(),

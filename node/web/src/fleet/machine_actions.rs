@@ -126,7 +126,7 @@ pub(super) async fn act(
         }
         Action::Resume => order(&fleet, client, Task::Resume, "to resume its schedule").await,
         Action::Verify => {
-            let ordered = format!("to verify its snapshots, and to read about {VERIFY_PERCENT}% of the data");
+            let ordered = format!("to check its snapshots, and to read about {VERIFY_PERCENT}% of the data");
             order(&fleet, client, Task::Verify(VERIFY_PERCENT), &ordered).await
         }
         Action::Diagnose => order(&fleet, client, Task::Diagnose, "to report its recent errors").await,

@@ -8,7 +8,8 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 use control::policy::{self, Change, Layers, Origin, Policies, Resolved};
-use node_admin::policy::amendment::Amendment;
+use node_admin::policy::amendment::{Amendment, Difference};
+use node_session::options::value_parsers;
 use protocol::{
     failure::Failure,
     job::JobName,
@@ -21,7 +22,7 @@ use super::{
     policy_form::{Submitted, message},
     policy_preview::{Preview, saved},
     read,
-    simple_settings::{Choice, Settings, exclusions},
+    simple_settings::{Choice, Settings, exclusions, in_words},
 };
 use crate::{
     error::PageError,
@@ -118,7 +119,7 @@ impl SettingsPage {
 
     /// The job that the form changes or creates.
     fn job_name(&self) -> Result<JobName, PageError> {
-        let job: JobName = self.job.parse().map_err(PageError::invalid)?;
+        let job: JobName = value_parsers::job_name(&self.job).map_err(PageError::invalid)?;
         if self.is_new && self.tabs.iter().any(|(name, _)| *name == job) {
             return Err(
                 PageError::invalid(format!("this machine already has the job {job}")).hint("Choose another name.")
@@ -223,11 +224,19 @@ async fn change(
     let amendment = read(Amendment::new(&fleet.session, &message, !saves)).await?;
     let outcome = amendment.apply(&apply).await?;
     if saves {
-        let text = format!("Saved the settings of {}, as policy revision {}.", machine.name, outcome.number);
+        let text = format!("Saved the settings of {}.", machine.name);
         return Ok(saved(page, &machine.path(""), text, &outcome, command));
     }
-    let preview = Preview::new(page.clone(), &who, form, outcome, command, page.is_admin());
-    render(&preview.submitting_to(machine.path("/settings")))
+    let before = in_words(&resolve(policies, machine, &job));
+    let after = if clears { Vec::new() } else { in_words(&resolve(&apply(policies)?, machine, &job)) };
+    let before = if edited.is_new { Vec::new() } else { before };
+    let only_in = |lines: &[String], other: &[String]| -> Vec<String> {
+        lines.iter().filter(|line| !other.contains(line)).cloned().collect()
+    };
+    let change =
+        Difference { who: format!("Job {job}"), removed: only_in(&before, &after), added: only_in(&after, &before) };
+    let preview = Preview::new(page.clone(), &machine.client.enrollment.name, form, outcome, command, page.is_admin());
+    render(&preview.of_simple_form(machine.path("/settings"), change))
 }
 
 /// Refuses an edit that the machine would ignore, because the form does not show which settings are fixed.

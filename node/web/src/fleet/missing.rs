@@ -22,6 +22,9 @@ use crate::{
 /// The most machines that get a button of their own. The next ones follow as these are done.
 const BUTTONS_MAX: usize = 3;
 
+const SHEET_STEP_OF_SERVICE: &str =
+    "The sheet is not confirmed, or lacks a copy. Run this on the server, and follow its last paragraph.";
+
 /// One missing safeguard, and how to add it.
 pub(super) struct Missing {
     pub(super) name: &'static str,
@@ -53,6 +56,11 @@ pub(super) fn find(
         let mut line = Missing::new(&found);
         match found.safeguard {
             Safeguard::Kit => line.add_kit_link(page, machines),
+            // The service has no root key to print.
+            Safeguard::Sheet if page.is_service() => {
+                line.step = Prose::new(SHEET_STEP_OF_SERVICE);
+                line.commands.push(page.operator_command("sheet"));
+            }
             Safeguard::Sheet if page.is_admin() => line.add_link(page, "/storage/sheet", "Print the sheet"),
             Safeguard::Sheet => line.commands.push(sheet::print_command(page)),
             Safeguard::Copy => line.add_copy_links(page, facts.storages),

@@ -15,6 +15,7 @@ mod machine_actions;
 mod machine_settings;
 mod missing;
 mod new_copy;
+mod order_restore;
 mod overview;
 mod policies;
 mod policy_controls;
@@ -64,13 +65,15 @@ pub(super) struct Fleet {
     pub(super) cluster_name: String,
     pub(super) sample: SampleHistory,
     /// The operator's directory.
-    home: PathBuf,
+    pub(super) home: PathBuf,
     /// The data directory of the client on this machine, if the server shows one.
     pub(super) data_dir: Option<PathBuf>,
     /// The work that must go on if the browser leaves, which drops the future of its request.
     tasks: Tasks,
     copy_jobs: Arc<new_copy::CopyJobs>,
     is_service: bool,
+    /// Whether the service is a household's.
+    pub(super) is_household: bool,
     /// Whether this is a service's connection with its admin key.
     is_unlocked: bool,
     /// The service's connection with its other key, if this is the one with the admin key.
@@ -95,6 +98,7 @@ impl Fleet {
             tasks: Tasks::new(),
             copy_jobs: Default::default(),
             is_service: false,
+            is_household: false,
             is_unlocked: false,
             locked: None,
             has_admin_key: Arc::default(),
@@ -108,7 +112,8 @@ impl Fleet {
     pub(super) async fn open(home: &Path, is_service: bool) -> Result<Self, CliError> {
         let session = OperatorSession::open(home).await?;
         let cluster_name = session.home.admin()?.1.name;
-        let fleet = Self { is_service, ..Self::new(session, cluster_name, home) };
+        let is_household = is_service && crate::service::is_household(home);
+        let fleet = Self { is_service, is_household, ..Self::new(session, cluster_name, home) };
         // The service must also start during an outage, so each request repeats this check.
         if is_service
             && let Ok(Err(error)) = tokio::time::timeout(access::ROLE_TIMEOUT, Box::pin(fleet.access())).await
@@ -124,6 +129,7 @@ impl Fleet {
         let fleet = Self::new(self.session.with_key(seed)?, self.cluster_name.clone(), &self.home);
         Ok(Self {
             is_service: true,
+            is_household: self.is_household,
             is_unlocked: true,
             locked: Some(self.clone()),
             copy_jobs: self.copy_jobs.clone(),
@@ -172,8 +178,13 @@ async fn read_within<T, E: Into<PageError>>(
     }
 }
 
+/// Makes `pages` look up the role of the fleet's key for each request, and refuse if it has none.
+pub(super) fn checking_access(pages: Router, fleet: Arc<Fleet>) -> Router {
+    pages.route_layer(middleware::from_fn_with_state(fleet, access::refresh))
+}
+
 pub(super) fn router(fleet: Arc<Fleet>) -> Router {
-    Router::new()
+    let pages = Router::new()
         .route("/fleet", get(overview::show))
         .route("/fleet/health", get(cluster::health))
         .route("/fleet/{client}", get(machine::show).merge(post(machine_actions::act)))
@@ -181,7 +192,7 @@ pub(super) fn router(fleet: Arc<Fleet>) -> Router {
         .route("/fleet/{client}/snapshots", get(snapshots::show).merge(post(snapshots::submit)))
         .route("/fleet/{client}/errors", post(runs::ask_for_errors))
         .route("/fleet/{client}/holds", get(holds::preview_release).merge(post(holds::release)))
-        .route("/fleet/{client}/restore", get(holds::offer_restore).merge(post(holds::order_restore)))
+        .route("/fleet/{client}/restore", get(order_restore::show).merge(post(order_restore::submit)))
         .route("/fleet/{client}/recovery", get(recovery::show).merge(post(recovery::create)))
         .route("/fleet/{client}/kit", get(sheet::show_kit).merge(post(sheet::check_kit)))
         .route("/storage", get(storage::show))
@@ -206,6 +217,6 @@ pub(super) fn router(fleet: Arc<Fleet>) -> Router {
         .route("/policies/edit", get(policy_editor::show).merge(post(policy_editor::submit)))
         .route("/tokens", get(tokens::list).merge(post(tokens::create)))
         .route("/tokens/revoke", post(tokens::revoke))
-        .route_layer(middleware::from_fn_with_state(fleet.clone(), access::refresh))
-        .with_state(fleet)
+        .with_state(fleet.clone());
+    checking_access(pages, fleet)
 }

@@ -252,6 +252,7 @@ pub(super) async fn show(
     page: Page,
     Query(query): Query<CopyForm>,
 ) -> Result<Response, PageError> {
+    page.unlock_for_household()?;
     let kind = if cfg!(target_os = "linux") { "disk" } else { "bucket" };
     // A link must not fill in values that the user did not type.
     let form = CopyForm { storage: query.storage, kind: kind.into(), ..CopyForm::default() };

@@ -46,7 +46,7 @@ const GROUPS: [(&str, &str, &str); 10] = [
     ("runs", "Resources", "bandwidth"),
     ("errors", "Errors and consistency", "file_errors"),
     ("hooks", "Hooks", "before"),
-    ("checks", "Verification and age limit", "verify"),
+    ("checks", "Checks and age limit", "verify"),
     ("retention", "Retention", "keep_last"),
     ("limits", "Quotas and alerts", "quota"),
     ("users", "Local users", "local_users"),
@@ -143,7 +143,11 @@ impl Subject {
         let path = form.get("path").filter(|path| !path.is_empty()).map(|path| policy::normalize_path(path));
         path.as_deref().map(absolute).transpose()?;
         let job = form.get("job").map(|job| job.trim()).filter(|job| !job.is_empty());
-        let job: JobName = job.map(str::parse).transpose().map_err(CliError::usage)?.unwrap_or_default();
+        let job: JobName = job
+            .map(node_session::options::value_parsers::job_name)
+            .transpose()
+            .map_err(CliError::usage)?
+            .unwrap_or_default();
         if path.is_some() && !job.is_main() {
             return Err(CliError::usage("the settings of a path apply to all jobs, and cannot be set for one"));
         }

@@ -4,7 +4,7 @@ use askama::Template;
 use axum::response::Response;
 use control::snapshots::RetentionState;
 use node_admin::policy::{
-    amendment::Outcome,
+    amendment::{Difference, Outcome},
     consequences::Consequences,
     effects::{self, Paragraph},
     expiring,
@@ -176,10 +176,10 @@ impl Preview {
         }
     }
 
-    /// Makes the preview's buttons submit to `form_path` instead of the policy editor. The path lacks the site's
-    /// prefix.
-    pub(super) fn submitting_to(self, form_path: String) -> Self {
-        Self { form_path, ..self }
+    /// Shows `change` instead of the policy's own syntax, and makes the buttons submit to `form_path`, which lacks the
+    /// site's prefix.
+    pub(super) fn of_simple_form(self, form_path: String, change: Difference) -> Self {
+        Self { form_path, diff: Diff::new(vec![change]), ..self }
     }
 
     /// The preview of a change to a machine's tags. Its button submits `inputs` to the machine's page.

@@ -16,6 +16,9 @@ use crate::{
     page::{NewToken, Notice, Page, Prose, render},
 };
 
+const HOUSEHOLD_STEPS: &str = "Install Nuthatch on the new machine, run `sudo nuthatch recover` as the sheet says, and \
+                               paste this line. It works once, within a day.";
+
 #[derive(Template)]
 #[template(path = "fleet/recovery.html")]
 struct RecoveryPage {
@@ -25,6 +28,10 @@ struct RecoveryPage {
     facts: Vec<String>,
     /// Whether a key other than the machine's own kit can decrypt its backups.
     has_other_key: bool,
+    /// Whether its kit is a way to replace it that is worth naming.
+    offers_kit: bool,
+    /// Whether it is the server of a household, which only the sheet brings back.
+    is_server: bool,
     command: CommandLine,
 }
 
@@ -41,12 +48,24 @@ fn command(page: &Page, machine: &Chosen, is_read_only: bool) -> CommandLine {
     if is_read_only { command.flag("--read-only") } else { command }
 }
 
+/// A machine that has declined the recovery key is private, so a household's page has no say over its keys.
+fn may_be_replaced_by_household(machine: &Chosen) -> bool {
+    machine.has_recovery_key() && !machine.client.is_ended()
+}
+
 pub(super) async fn show(State(fleet): Shared, page: Page, Path(wanted): Path<String>) -> Result<Response, PageError> {
     let all = read(fleet.session.operator.clients_anywhere()).await?;
     let machine = Chosen::among(&all, &wanted)?;
+    let is_server = machine.is_households_server(&fleet).await;
+    if may_be_replaced_by_household(&machine) && !is_server {
+        page.unlock_for_household()?;
+    }
+    let custody = machine.client.custody().unwrap_or_default();
     render(&RecoveryPage {
+        offers_kit: !machine.client.is_ended() && (custody.kit_kept || !machine.has_recovery_key()),
+        is_server,
         facts: recovery::facts_to_check(&machine.client, &all),
-        has_other_key: machine.client.custody().is_some_and(|custody| custody.escrow.is_some()),
+        has_other_key: custody.escrow.is_some(),
         command: command(&page, &machine, machine.client.is_ended()),
         page,
         machine,
@@ -63,13 +82,22 @@ pub(super) async fn create(
     let is_read_only = form.read_only.is_some();
     let command = command(&page, &machine, is_read_only);
     fleet.require_admin_for("create recovery tokens", &command).await?;
+    if page.is_service() && (is_read_only || !may_be_replaced_by_household(&machine)) {
+        return Err(PageError::invalid("this page can only replace a machine that has accepted the recovery key")
+            .hint(format!("An admin can create the token with `{}`.", command.text())));
+    }
 
     let id = machine.id.to_string();
     let request = Request { client: &id, is_read_only, lasts: ONE_DAY, name: None };
     let created = Box::pin(recovery::create(&fleet.session, request)).await?;
+    let notes = if page.is_household() {
+        vec![Prose::new(HOUSEHOLD_STEPS)]
+    } else {
+        created.notes.iter().flat_map(|note| note.lines()).map(Prose::of_line).collect()
+    };
     let notice = Notice {
         token: Some(NewToken::Recovery(created.text)),
-        notes: created.notes.iter().flat_map(|note| note.lines()).map(Prose::of_line).collect(),
+        notes,
         ..Notice::new(format!("Created a recovery token for {}. It is shown only once.", machine.name), command)
     };
     Ok(page.redirect(&machine.path(""), notice))

@@ -68,7 +68,7 @@ struct ReportPage {
 
 impl ReportPage {
     fn prose(&self, text: &str) -> Prose {
-        Prose::new(text)
+        Prose::in_utc(text)
     }
 }
 

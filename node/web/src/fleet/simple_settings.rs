@@ -89,6 +89,16 @@ impl Summary {
     }
 }
 
+/// A job's settings as the preview compares them, one on each line.
+pub(super) fn in_words(resolved: &Resolved) -> Vec<String> {
+    let settings = Settings::of(resolved);
+    let mut words: Vec<String> = lines(&settings.folders).iter().map(|folder| format!("Folder: {folder}")).collect();
+    words.extend(lines(&settings.exclude).iter().map(|pattern| format!("Leaves out: {pattern}")));
+    words.push(format!("Schedule: {}", settings.schedule_label()));
+    words.push(format!("Keeps: {}", retention_words(&resolved.values())));
+    words
+}
+
 /// The built-in exclude patterns if `is_built_in`, and otherwise those that policies have set.
 pub(super) fn exclusions(resolved: &Resolved, is_built_in: bool) -> Vec<String> {
     let items = resolved.items("exclude").iter().filter(|item| (item.origin == Origin::Default) == is_built_in);

@@ -128,6 +128,7 @@ impl TokensPage {
 }
 
 pub(super) async fn list(State(fleet): Shared, page: Page, Query(paged): Query<Paged>) -> Result<Response, PageError> {
+    page.unlock_for_household()?;
     render(&TokensPage::load(&fleet, page, TokenForm::default(), &paged.page).await?)
 }
 

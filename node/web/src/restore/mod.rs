@@ -42,7 +42,7 @@ use node_session::{
 };
 use protocol::{
     format::tree::Entry,
-    ids::SnapshotId,
+    ids::{ClientId, SnapshotId},
     path::{Path, PathBuf},
     replicated::SnapshotRecord,
 };
@@ -68,7 +68,7 @@ pub(super) struct State {
     /// The client's name.
     machine: String,
     /// The client's id, if the pages read with this machine's own keys.
-    pub(super) client: Option<protocol::ids::ClientId>,
+    pub(super) client: Option<ClientId>,
     /// Whether the pages show only the files of the user who runs them.
     is_own_files: bool,
     session: ReaderSession,
@@ -122,6 +122,8 @@ impl Item {
 struct Frame {
     machine: String,
     is_own_files: bool,
+    /// The machine that a household's page orders to restore. In a container, it has no directory for that.
+    order_to: Option<ClientId>,
     /// The text in the search field.
     pattern: String,
     /// Whether the search field has the keyboard's focus when the page opens.
@@ -134,6 +136,17 @@ struct Frame {
 
 /// The routes of the Restore pages.
 pub(super) fn router(state: Arc<State>) -> Router {
+    reading_routes()
+        .route("/restore/confirm", get(confirm::show))
+        .route("/restore/jobs", post(jobs::start))
+        .route("/restore/jobs/{number}", get(jobs::show))
+        .route("/restore/jobs/{number}/events", get(jobs::events))
+        .route("/restore/jobs/{number}/cancel", post(jobs::cancel))
+        .with_state(state)
+}
+
+/// The routes that write no file.
+pub(super) fn reading_routes() -> Router<Arc<State>> {
     let style = include_str!("../../assets/restore.css");
     let script = include_str!("../../assets/restore.js");
     Router::new()
@@ -146,14 +159,13 @@ pub(super) fn router(state: Arc<State>) -> Router {
         .route("/restore/download", get(download::file))
         .route("/restore/download/zip", get(download::zip))
         .route("/restore/download/tar", get(download::tar))
-        .route("/restore/confirm", get(confirm::show))
-        .route("/restore/jobs", post(jobs::start))
-        .route("/restore/jobs/{number}", get(jobs::show))
-        .route("/restore/jobs/{number}/events", get(jobs::events))
-        .route("/restore/jobs/{number}/cancel", post(jobs::cancel))
         .route("/restore/style.css", asset("text/css; charset=utf-8", style))
         .route("/restore/script.js", asset("text/javascript; charset=utf-8", script))
-        .with_state(state)
+}
+
+/// Decodes the path that a form of these pages has sent.
+pub(super) fn decode_path(encoded: &str) -> Result<PathBuf, PageError> {
+    Address { path: encoded.into(), ..Address::default() }.path()
 }
 
 impl State {
@@ -181,6 +193,12 @@ impl State {
     /// Shows the user's own files. It contacts the agent when the first page is requested.
     pub(super) async fn of_agent(agent: &LocalLink) -> Result<Self, CliError> {
         Ok(Self::new(Source::of_agent(agent).await?, &host_name(), &DataArgs { data_dir: None }))
+    }
+
+    /// Shows the folders that were granted to the web service. It contacts the agent when the first page is requested.
+    pub(super) async fn of_grant() -> Result<Self, CliError> {
+        let agent = LocalLink::new(node_host::local::dialer());
+        Ok(Self::new(Source::of_grant(&agent).await?, &host_name(), &DataArgs { data_dir: None }))
     }
 
     fn new(source: Source, name: &str, data: &DataArgs) -> Self {
@@ -285,9 +303,11 @@ impl State {
     }
 
     fn frame(&self, notices: Vec<Notice>) -> Frame {
+        let newest = self.catalog.snapshots().last().map(|listed| listed.record.client);
         Frame {
             machine: self.machine.clone(),
             is_own_files: self.is_own_files,
+            order_to: newest.filter(|_| !node_host::is_in_own_image()),
             pattern: String::new(),
             has_focus: false,
             running: self.jobs.running(),

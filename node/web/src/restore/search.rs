@@ -123,7 +123,7 @@ pub(super) async fn show(state: Shared, page: Page, Query(query): Query<SearchQu
     let arguments = if has_words { &words[..] } else { &[&*expanded] };
     let command = arguments.iter().fold(page.client_command("find"), CommandLine::arg);
 
-    let skips_hidden = state.is_own_files && !query.hidden && !names_hidden(text);
+    let skips_hidden = state.is_own_files && !page.is_household() && !query.hidden && !names_hidden(text);
     let with_hidden = [("pattern", text), ("hidden", "true")];
     let shown = SearchPage {
         frame: Frame { pattern: text.to_owned(), ..state.frame_of_all().await? },
@@ -152,7 +152,7 @@ async fn respond_with_results(state: Shared, shown: SearchPage, pattern: NamePat
     let snapshots = human::counted(state.catalog.snapshots().len() as u64, "snapshot");
     let (top, bottom) = around_gap(&shown)?;
     let (sender, rows) = mpsc::channel(RESULTS_MAX);
-    let is_of_this_machine = !shown.page.is_read_by_kit();
+    let is_of_this_machine = !shown.page.is_read_by_kit() && !shown.page.is_household();
     let mut results = search(state, pattern, shown.page.base, is_of_this_machine, sender).boxed();
     if let Ok(results) = tokio::time::timeout(QUIET_TIME, &mut results).await {
         return Ok(Html([top, results?, bottom].concat()).into_response());

@@ -3,6 +3,7 @@
 //! Invariant: any other request never meets that key. It is answered as if the service were locked, so a new route or
 //! action has an operator's rights until it is listed here. Nothing may be listed that shows files, kits, the root key
 //! or a recovery token, that writes on a machine's or the server's disks, or that deletes a backup without the delay.
+//! The exceptions for a household have lists of their own.
 
 use axum::http::Method;
 
@@ -50,6 +51,24 @@ const FORMS: &[(&str, Uses)] = &[
     ("/tokens/revoke", Uses::All),
 ];
 
+/// The pages of the granted folders, which only a household's service has. None of them writes a file.
+pub(super) const FILE_PAGES: &[&str] = &[
+    "/restore",
+    "/restore/search",
+    "/restore/additions",
+    "/restore/changes",
+    "/restore/file",
+    "/restore/picture",
+    "/restore/download",
+    "/restore/download/zip",
+    "/restore/download/tar",
+    "/restore/style.css",
+    "/restore/script.js",
+];
+
+/// The further pages with forms that a household may use.
+const HOUSEHOLD_FORMS: &[&str] = &["/fleet/{client}/restore", "/fleet/{client}/recovery"];
+
 /// A machine encrypts its errors to the key that asks for them. The locked key asks, so that the answer outlasts the lock.
 const MACHINE_ACTIONS: &[&str] = &[
     "backup",
@@ -96,6 +115,16 @@ pub(super) fn may_use_admin_key(method: &Method, path: &str, body: &[u8]) -> boo
     match *method {
         Method::GET | Method::HEAD => PAGES.iter().any(|route| is_path_of(route, path)),
         Method::POST => FORMS.iter().any(|(route, uses)| is_path_of(route, path) && uses.include(body)),
+        _ => false,
+    }
+}
+
+/// Whether the request is one of those that only a household's service may answer with its admin key.
+pub(super) fn is_for_household(method: &Method, path: &str) -> bool {
+    let has_form = HOUSEHOLD_FORMS.iter().any(|route| is_path_of(route, path));
+    match *method {
+        Method::GET | Method::HEAD => has_form || FILE_PAGES.contains(&path),
+        Method::POST => has_form,
         _ => false,
     }
 }

@@ -74,7 +74,14 @@ fn login_form(status: StatusCode, next: &str, error: &str) -> Result<Response, P
 /// Creates the `Site` for one of the service's keys. Each key needs its own, because a site remembers the key's role.
 pub(super) fn site_of(fleet: &Fleet) -> Site {
     let cluster = Some(fleet.cluster_name.clone());
-    Site { cluster, is_service: true, has_admin_key: fleet.has_admin_key.clone(), ..Site::default() }
+    Site {
+        cluster,
+        is_service: true,
+        is_household: fleet.is_household,
+        needs_sudo: fleet.home == std::path::Path::new(super::SYSTEM_DIRECTORY),
+        has_admin_key: fleet.has_admin_key.clone(),
+        ..Site::default()
+    }
 }
 
 /// Reads a form with a password or a passphrase.

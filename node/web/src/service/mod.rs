@@ -2,7 +2,7 @@
 //!
 //! Invariant: the key that the service stores in plaintext has the viewer's or the operator's role. An admin key is
 //! stored only under a passphrase, and serves only the requests in `allowed`. The directory holds no key that decrypts
-//! a backup, and the service has no restore routes.
+//! a backup. Only a household's service shows files: those that the agent of its machine hands to it.
 
 mod admin_key;
 mod allowed;
@@ -79,7 +79,10 @@ async fn serve(path: &Path, output: Output) -> Result<(), CliError> {
     let env = fleet.session.env().clone();
     let gate = Arc::new(Gate::new(fleet.clone(), settings, logins));
     let own_pages = sessions::router(gate.clone()).merge(unlock::router(gate.clone()));
-    let pages = server::common_routes("").merge(fleet::router(fleet.clone())).merge(own_pages);
+    let mut pages = server::common_routes("").merge(fleet::router(fleet.clone())).merge(own_pages);
+    if fleet.is_household {
+        pages = pages.merge(unlock::locked_file_pages());
+    }
     let application = pages.layer(middleware::from_fn_with_state(gate, gate::guard));
     signals.guard(Box::pin(listener.serve(application, &*env.clock))).await;
     fleet.session.disconnect().await

@@ -29,6 +29,7 @@ use crate::{
     error::PageError,
     fleet::Fleet,
     page::{Page, Session, render},
+    restore,
     routes::{get, post},
     security,
     server::asset,
@@ -62,6 +63,14 @@ pub(super) fn router(gate: Arc<Gate>) -> Router {
         .with_state(gate)
 }
 
+/// Stands in for the pages of the granted folders, which exist only while a browser has unlocked them.
+pub(super) fn locked_file_pages() -> Router {
+    async fn refuse() -> PageError {
+        CliError::denied("only an unlocked page shows files").into()
+    }
+    allowed::FILE_PAGES.iter().fold(Router::new(), |router, path| router.route(path, get(refuse)))
+}
+
 impl Gate {
     fn unlock_cookie_name(&self) -> String {
         format!("{}-unlocked", self.cookie_name())
@@ -92,7 +101,8 @@ impl Gate {
         let (parts, body) = request.into_parts();
         let body = axum::body::to_bytes(body, FORM_BYTES_MAX).await;
         let body = body.map_err(|_| PageError::invalid("the form is too long or incomplete"))?;
-        let is_allowed = allowed::may_use_admin_key(&parts.method, parts.uri.path(), &body);
+        let is_allowed = allowed::may_use_admin_key(&parts.method, parts.uri.path(), &body)
+            || (self.fleet.is_household && allowed::is_for_household(&parts.method, parts.uri.path()));
 
         let cookies = security::cookies(&parts.headers, &self.unlock_cookie_name());
         let unlocked = self.keys.find(session_id, &cookies);
@@ -139,7 +149,11 @@ impl Gate {
         let file = self.fleet.session.home.service_key()?;
         let is_admin = self.fleet.check_admin_key().await?;
         let Some(file) = file.filter(|_| is_admin) else {
-            let init = command!("nuthatch web init {} --role admin", self.settings.url);
+            let init = if self.fleet.is_household {
+                command!("nuthatch web init {} --household", self.settings.url)
+            } else {
+                command!("nuthatch web init {} --role admin", self.settings.url)
+            };
             let hint = format!("To give it one, run {init}.");
             return Err(CliError::denied("this service has no admin key").hint(hint).into());
         };
@@ -196,21 +210,24 @@ async fn unlock(
     let next = return_path(field("next"));
     let ticket = field("ticket").unwrap_or_default();
 
+    let secret = if page.is_household() { "password" } else { "passphrase" };
     let now = gate.env.clock.monotonic();
     let admitted = gate.unlock_throttle.lock().unwrap_or_else(PoisonError::into_inner).admit(address, now);
     if let Err(wait) = admitted {
-        let error = wait_message("passphrases", wait);
+        let error = wait_message(&format!("{secret}s"), wait);
         return UnlockPage { page, next, ticket, error: &error }.respond(StatusCode::TOO_MANY_REQUESTS);
     }
     let passphrase = Passphrase::new(field("passphrase").unwrap_or_default());
     let Some(fleet) = gate.decrypt(file, passphrase).await? else {
         tracing::warn!("wrong unlock passphrase from {address}");
-        return UnlockPage { page, next, ticket, error: "The passphrase is wrong." }.respond(StatusCode::FORBIDDEN);
+        let error = format!("The {secret} is wrong.");
+        return UnlockPage { page, next, ticket, error: &error }.respond(StatusCode::FORBIDDEN);
     };
     gate.unlock_throttle.lock().unwrap_or_else(PoisonError::into_inner).record_success(address);
     tracing::info!("unlocked by the session {session_id} from {address}");
 
-    let (unlocked, cookie) = gate.keys.insert(&session_id, fleet);
+    let files = if fleet.is_household { Some(Box::pin(restore::State::of_grant()).await?) } else { None };
+    let (unlocked, cookie) = gate.keys.insert(&session_id, fleet, files);
     let response = match gate.keys.take(&session_id, ticket) {
         Some(waiting) => unlocked.answer(waiting).await,
         None if ticket.is_empty() => gate.redirect(next),

@@ -27,7 +27,7 @@ use super::gate::site_of;
 use crate::{
     fleet::{self, Fleet},
     page::Session,
-    security,
+    restore, security,
 };
 
 /// The time from the passphrase to the lock. Use does not extend it.
@@ -113,15 +113,21 @@ fn digest(secret: &str) -> blake3::Hash {
 }
 
 impl UnlockedKeys {
-    /// Keeps the pages of an admin key for a session. Returns them with the cookie that they need.
-    pub(super) fn insert(&self, session_id: &str, fleet: Fleet) -> (Unlocked, String) {
+    /// Keeps the pages of an admin key for a session. Returns them with the cookie that they need. The lock also
+    /// drops `files`, with everything that it has decrypted.
+    pub(super) fn insert(&self, session_id: &str, fleet: Fleet, files: Option<restore::State>) -> (Unlocked, String) {
         let fleet = Arc::new(fleet);
         let locks_at = Instant::now() + unlocked_for();
         let site = Arc::new(site_of(&fleet));
         let session = Arc::new(Session::unlocked_until(locks_at));
         let shared = session.clone();
         let run = move |request: Request, next: Next| security::run_page(site.clone(), shared.clone(), request, next);
-        let unlocked = Unlocked { pages: fleet::router(fleet.clone()).layer(middleware::from_fn(run)), session };
+        let mut pages = fleet::router(fleet.clone());
+        if let Some(files) = files {
+            let file_pages = restore::reading_routes().with_state(Arc::new(files));
+            pages = pages.merge(fleet::checking_access(file_pages, fleet.clone()));
+        }
+        let unlocked = Unlocked { pages: pages.layer(middleware::from_fn(run)), session };
 
         let cookie = security::secret();
         let locked = CancellationToken::new();

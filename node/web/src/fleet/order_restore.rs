@@ -1,0 +1,149 @@
+//! The page behind a machine's Restore button. It leads to the files if this server can read them, and otherwise says
+//! how to restore on the machine, or orders it to.
+
+use actors_client::folder_grant::DEFAULT_RESTORE_DIR;
+use askama::Template;
+use axum::{
+    Form,
+    extract::{Path, Query, State},
+    response::{IntoResponse as _, Redirect, Response},
+};
+use control::orders::check_restore_path;
+use node_admin::order::parse_restore_source;
+use node_host::text::safe_path;
+use node_session::{command, error::CliError};
+use protocol::{
+    codec::blob::Blob,
+    path::{OsStr, OsStrExt as _, StoredPath},
+    record::RestoreSource,
+};
+use serde::Deserialize;
+
+use super::{
+    Fleet, Shared,
+    chosen::Chosen,
+    machine_actions::ONE_DAY,
+    read,
+    widgets::{Moment, with_query},
+};
+use crate::{
+    command::CommandLine,
+    error::PageError,
+    page::{Page, render},
+    restore::decode_path,
+};
+
+#[derive(Template)]
+#[template(path = "fleet/order_restore.html")]
+struct RestorePage {
+    page: Page,
+    machine: Chosen,
+    form: RestoreForm,
+    /// The age of the snapshot, if the form names one.
+    taken: Option<Moment>,
+    has_snapshots: bool,
+    may_order: bool,
+    /// The command that restores the whole snapshot on the machine itself.
+    command: CommandLine,
+    error: Option<PageError>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct RestoreForm {
+    /// The snapshot's full id, or nothing for the latest.
+    snapshot: String,
+    /// The path as it was typed.
+    path: String,
+    /// The path as the Restore pages encode it, if the order comes from there.
+    browsed: String,
+}
+
+/// Whether this page may order a machine to restore. A service needs more than its role, because its password is
+/// shared and a restore writes files on the machine: it must be a household's, and be unlocked.
+fn may_order_restore(page: &Page) -> bool {
+    if page.is_service() { page.is_household() && page.offers_changes() } else { page.may_order() }
+}
+
+impl RestoreForm {
+    fn source(&self) -> Result<RestoreSource, PageError> {
+        let snapshot = if self.snapshot.is_empty() { "latest" } else { &self.snapshot };
+        if self.browsed.is_empty() {
+            return Ok(parse_restore_source(format!("{snapshot}:{}", self.path.trim()).as_ref())?);
+        }
+        let path = decode_path(&self.browsed)?;
+        check_restore_path(&path).map_err(PageError::invalid)?;
+        Ok(RestoreSource { snapshot: snapshot.into(), path: Blob(path.as_os_str().as_bytes().to_vec()) })
+    }
+}
+
+impl RestorePage {
+    async fn load(fleet: &Fleet, page: Page, machine: Chosen, form: RestoreForm) -> Result<Self, PageError> {
+        let snapshots = read(fleet.session.operator.snapshots(machine.id)).await?;
+        let snapshot = snapshots.iter().find(|snapshot| snapshot.id.to_string() == form.snapshot);
+        if snapshot.is_none() && !form.snapshot.is_empty() {
+            return Err(PageError::not_found("this machine has no such snapshot"));
+        }
+        let address = snapshot.map_or_else(|| "latest".into(), |snapshot| snapshot.id.short());
+        Ok(Self {
+            taken: snapshot.map(|snapshot| Moment::new(snapshot.taken_at(), fleet.now())),
+            has_snapshots: !snapshots.is_empty(),
+            may_order: may_order_restore(&page) && !machine.client.revoked,
+            command: CommandLine::new("restore").arg(address).arg("restored"),
+            error: None,
+            form,
+            page,
+            machine,
+        })
+    }
+
+    async fn order(&self, fleet: &Fleet) -> Result<Response, PageError> {
+        let source = self.form.source()?;
+        fleet.session.operator.order_restore(self.machine.id, &source, ONE_DAY).await?;
+        let mut text = format!("Ordered {} to restore. Recent orders shows where the files are.", self.machine.name);
+        if !self.form.browsed.is_empty() {
+            text += &format!(" Unless you have set another, its restore_dir is {DEFAULT_RESTORE_DIR}.");
+        }
+        let path = StoredPath::new(OsStr::from_bytes(&source.path.0));
+        let address = format!("{}:{}", source.snapshot, safe_path(path));
+        let command = self.page.operator_command("order restore").arg(&self.machine.word).arg(address);
+        Ok(self.page.done(&self.machine.path(""), text, command))
+    }
+}
+
+pub(super) async fn show(
+    State(fleet): Shared,
+    page: Page,
+    Path(wanted): Path<String>,
+    Query(form): Query<RestoreForm>,
+) -> Result<Response, PageError> {
+    let machine = Chosen::find(&fleet, &wanted).await?;
+    if page.is_own_machine(machine.id) || (page.offers_changes() && machine.is_households_server(&fleet).await) {
+        let files = with_query("/restore", &[("snapshot", &form.snapshot)]);
+        return Ok(Redirect::to(&format!("{}{files}", page.base)).into_response());
+    }
+    // A link must not fill in a path that the user did not type.
+    let form = RestoreForm { snapshot: form.snapshot, ..RestoreForm::default() };
+    render(&RestorePage::load(&fleet, page, machine, form).await?)
+}
+
+pub(super) async fn submit(
+    State(fleet): Shared,
+    page: Page,
+    Path(wanted): Path<String>,
+    Form(form): Form<RestoreForm>,
+) -> Result<Response, PageError> {
+    if !may_order_restore(&page) {
+        let refusal = CliError::denied("this page cannot order a restore");
+        return Err(refusal.hint(format!("An admin can do it with {}.", command!("nuthatch order restore"))).into());
+    }
+    if page.is_service() {
+        fleet.require_admin("order a restore", "order restore").await?;
+    }
+    let machine = Chosen::find(&fleet, &wanted).await?;
+    let offer = RestorePage::load(&fleet, page, machine, form).await?;
+    match offer.order(&fleet).await {
+        Ok(response) => Ok(response),
+        Err(error) => Ok((error.status, render(&RestorePage { error: Some(error), ..offer })?).into_response()),
+    }
+}
