@@ -54,9 +54,17 @@ impl Relay for Agent {
 
 /// The agent for the newest snapshot, if that has files of the user.
 pub async fn agent(world: &World, name: &str, home: &str) -> Option<Arc<Agent>> {
+    agent_of(world, LocalUser { name: name.into(), home: home.into(), granted: Vec::new() }).await
+}
+
+async fn grantee(world: &World, folders: &[&str]) -> Option<Arc<Agent>> {
+    let granted = folders.iter().map(Into::into).collect();
+    agent_of(world, LocalUser { name: "user-1000".into(), home: "/home/ann".into(), granted }).await
+}
+
+async fn agent_of(world: &World, user: LocalUser) -> Option<Arc<Agent>> {
     let view = View::new(world.context.clone(), world.segments());
     let snapshot = view.snapshot(world.history.last().unwrap().facts.object).await.unwrap();
-    let user = LocalUser { name: name.into(), home: home.into(), granted: Vec::new() };
     let own = user.excerpt(&view, &snapshot).await.unwrap()?;
     Some(Arc::new(Agent { view, user, own }))
 }
@@ -251,6 +259,33 @@ async fn no_key_that_a_user_has_received_opens_a_stored_directory() {
         for reference in &received {
             assert!(node::open(&sealed.0, &ChunkRef { key: reference.key, ..stored }).is_err(), "{path}");
         }
+    }
+}
+
+#[tokio::test]
+async fn grant_shows_its_folders_without_links_or_dot_names_and_its_references_end_with_it() {
+    let mut world = machine();
+    world.files.write("/srv/.ssh/key", "secret");
+    world.files.link("/etc", "/srv/link");
+    world.backup(&["/"]).await;
+    let page = grantee(&world, &["/srv", "/home/ann/locked", "/home/bob", "/missing"]).await.unwrap();
+    let homes = ["/home", "/home/ann", "/home/ann/locked", "/home/ann/locked/hers", "/home/bob", "/home/bob/diary"];
+    assert_eq!(paths(&world, &page).await, [&homes[..], &["/srv", "/srv/hers", "/srv/link"]].concat());
+    assert!(grantee(&world, &["/srv/link", "/srv/link/shadow"]).await.is_none());
+
+    let bobs = branch_of(&entries(&world, &page).await[4].1);
+    page.names(&bobs).await.unwrap();
+    let narrowed = grantee(&world, &["/srv"]).await.unwrap();
+    let ann = agent(&world, "user-1000", "/home/ann").await.unwrap();
+    let snapshot = page.view.snapshot(page.own.excerpt.object).await.unwrap();
+    let etc = branch_of(&page.view.lookup(&snapshot, "/etc".as_ref()).await.unwrap());
+    for (agent, forged) in [
+        (&narrowed, bobs.clone()),
+        (&ann, bobs.clone()),
+        (&page, Branch { node: ChunkRef { under: Under::Own(BOB), ..bobs.node }, ..bobs.clone() }),
+        (&page, Branch { node: ChunkRef { key: bobs.node.key, under: bobs.node.under, ..etc.node }, ..etc.clone() }),
+    ] {
+        assert_eq!(agent.names(&forged).await.unwrap_err().kind, Kind::Denied);
     }
 }
 

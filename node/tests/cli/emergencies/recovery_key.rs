@@ -38,7 +38,7 @@ use crate::{
 const LOCATION: &str = "storage/objects/buckets/bucket/fleet";
 
 /// Gives the domain a recovery key, whose words are then in the file `words`.
-fn set_recovery_key(fleet: &Fleet) -> String {
+pub fn set_recovery_key(fleet: &Fleet) -> String {
     let created = fleet.operator(&["escrow", "create", "--words"]).well();
     let set = fleet.rooted(&["escrow", "set", "laptops", created["key"].as_str().unwrap(), "--yes"]).well();
     assert_eq!(set["is_recovery_key"], true);

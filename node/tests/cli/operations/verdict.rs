@@ -244,10 +244,11 @@ impl Screens {
         let badge = format!("badge {}\">{}<", state.tone, state.badge);
         let protection = if state.is_protected { "machine is protected" } else { "machine is not protected" };
 
-        // The table of snapshots has the newest first, each with its time as a tooltip.
-        let mut times = machine.between("id=\"snapshots\"", "</section>").split("title=\"").skip(1);
+        // The table of snapshots has the newest first, each with its time as a link.
+        let snapshots = self.admins_pages.get("/fleet/c/snapshots");
+        let mut times = snapshots.body.split("Restore from this snapshot\">").skip(1);
         let last_good =
-            times.nth(usize::from(state.word == "held")).map_or("never", |it| it.split('"').next().unwrap());
+            times.nth(usize::from(state.word == "held")).map_or("never", |it| it.split('<').next().unwrap());
         [
             ("the fleet's headline", fleet.between("<h1>", "</h1>"), protection),
             ("the fleet's table", fleet.between("<tbody>", "</td>"), &badge),

@@ -106,7 +106,7 @@ fn snapshots_are_chosen_and_listed_by_job(fleet: &Fleet, [main, old, usb, wiki, 
     let shown = fleet.operator(&["client", "show", "a"]).well();
     assert_eq!(values(&shown["jobs"], "name"), json!(["main", "shop", "usb", "wiki"]));
     let page = Web::start(fleet, "home").get(&format!("/fleet/{}", shown["client"].as_str().unwrap()));
-    page.is(200, &["<h2>Jobs</h2>", "<th scope=\"row\">usb</th>", "<td>wiki</td>"]);
+    page.is(200, &["<h2>Job usb</h2>", "<h2>Job wiki</h2>"]);
 }
 
 fn recovery_restores_or_names_the_newest_of_each_job(fleet: &Fleet, [_, old, usb, wiki, _]: &[String; 5], kit: &str) {

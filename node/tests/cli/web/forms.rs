@@ -176,6 +176,11 @@ fn snapshots_names_pauses_and_jobs_change_only_as_previewed() {
     let web = Web::start(&fleet, "home");
     web.get("/fleet/a").is(200, &["The last 5 snapshots and one a day for 7 days"]);
 
+    let was = [("was.folders", "/a"), ("was.when", "manual"), ("was.time", "02:00"), ("was.keep", "year")];
+    let typed = [("folders", "/a"), ("when", "manual"), ("time", "02:00"), ("keep", "all"), ("action", "preview")];
+    let preview = web.post("/fleet/a/settings", &[&was[..], &typed].concat());
+    assert_eq!(preview.between("<ins>", "</ins>"), "+ Keeps: Every snapshot, forever");
+
     let listed = web.get("/fleet/a/snapshots").is(200, &[]).body;
     let ids: Vec<&str> = listed.split("name=\"snapshot\" value=\"").skip(1).map(|rest| &rest[..64]).collect();
     let mark = |action: &str, id: &str, previewed: &str| {
@@ -220,7 +225,7 @@ fn snapshots_names_pauses_and_jobs_change_only_as_previewed() {
     job("photos", "", new).is(400, &["at least one folder"]);
     job("main", "/photos", new).is(400, &["already has the job main"]);
     job("main", "/photos", ("clear", "true")).is(400, &["cannot be removed"]);
-    job("photos", "/photos", new).is(303, &[]);
+    job("Photos", "/photos", new).is(303, &[]);
     let page =
         web.get("/fleet/a").is(200, &["Job photos", "Every Sunday at 02:00", "one a day for 30 days", "Leaves out"]);
     assert!(!page.body.contains("<img src=x>"));

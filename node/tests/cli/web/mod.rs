@@ -3,6 +3,7 @@
 pub mod browser;
 pub mod fleet_page;
 pub mod forms;
+mod household;
 pub mod restore_pages;
 pub mod service;
 pub mod unlock;

@@ -42,7 +42,7 @@ fn policy(fleet: &Fleet) -> Value {
 }
 
 /// The cookies of a session after the reply to its passphrase.
-fn with_unlocking(session: &str, reply: &Reply) -> String {
+pub fn with_unlocking(session: &str, reply: &Reply) -> String {
     let cookie = reply.header("set-cookie");
     assert!(cookie.ends_with("; HttpOnly; SameSite=Strict; Secure"), "{reply:?}");
     format!("{session}; {}", cookie.split(';').next().unwrap())
@@ -66,7 +66,7 @@ pub fn assert_key_is_encrypted(fleet: &Fleet, passphrase: &str) {
     }
 }
 
-fn assert_in_no_file(directory: &Path, secrets: &[&[u8]]) {
+pub fn assert_in_no_file(directory: &Path, secrets: &[&[u8]]) {
     for entry in fs::read_dir(directory).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() {

@@ -53,7 +53,7 @@ fn an_admin_does_each_job_where_it_is_shown() {
 
 /// The other machine's kit, and a check of this one, which runs no agent, cannot be finished on the page.
 fn assert_remaining_items(browser: &mut Browser) {
-    open_tab(browser, "Fleet");
+    open_tab(browser, "Machines");
     let names = "[...document.querySelectorAll('#missing h3')].map(it => it.textContent)";
     browser.wait_for(&format!("{names} == 'a saved recovery kit,a passed check'"));
     browser.wait_for("[...document.querySelectorAll('#missing .button')].map(it => it.innerText) == 'Check own'");
@@ -101,12 +101,12 @@ pub(super) fn expect(browser: &mut Browser, text: &str) {
 }
 
 fn open_missing(browser: &mut Browser, label: &str) {
-    open_tab(browser, "Fleet");
+    open_tab(browser, "Machines");
     browser.follow("#missing a", label);
 }
 
 pub(super) fn open_machine(browser: &mut Browser, name: &str) {
-    open_tab(browser, "Fleet");
+    open_tab(browser, "Machines");
     expect(browser, OTHER);
     browser.follow("#machines a", name);
 }
@@ -163,7 +163,7 @@ fn restore_from_the_holds(browser: &mut Browser, fleet: &Fleet) {
     browser.wait_for_text("list.txt");
 
     open_machine(browser, OTHER);
-    assert_eq!(browser.wait_for("document.querySelectorAll('#snapshots .badge.info').length"), 1);
+    assert_eq!(browser.wait_for("document.querySelectorAll('#holds .badge.info').length"), 1);
     browser.follow("#holds a", "Restore from it");
     expect(browser, "nuthatch restore");
     browser.fill("[name=path]", &fleet.file("source/photos/list.txt"));
@@ -196,7 +196,7 @@ pub(super) fn change_the_settings(browser: &mut Browser, fleet: &Fleet) {
     expect(browser, "Affects 1 machine");
     browser.follow("button", "Keep editing");
     browser.follow("button", "Preview changes");
-    browser.follow("button", "Save policy");
+    browser.follow("button", "Save");
     expect(browser, "Every Sunday at 03:30");
 
     let stored = fleet.operator(&["policy", "get", &format!("client:{OTHER}")]).well()["settings"].to_string();
@@ -213,11 +213,11 @@ fn recover_a_lost_kit(browser: &mut Browser, fleet: &Fleet) {
     fleet.enroll("lost", &fleet.token(&[])).well();
     fleet.operator(&["client", "revoke", "lost", "--keys-only", "--yes"]).well();
     open_machine(browser, "lost");
-    browser.follow("#lost a", "Recover it");
+    browser.follow("#lost a", "Replace it");
     expect(browser, "its keys are revoked");
 
     open_machine(browser, OWN);
-    browser.follow("a", "its kit lost");
+    browser.follow("#replace", "");
     browser.follow("button", "Create recovery token");
     expect(browser, "It is shown only once");
     let token = browser.wait_for("document.querySelector('#new-token').textContent");

@@ -119,7 +119,7 @@ fn find_the_late_machine(browser: &mut Browser) {
 fn order_a_backup(browser: &mut Browser, demo: &Demo) {
     let newest = || demo.operator(&["client", "show", "ada-laptop"])["newest_ms"].as_u64().unwrap();
     let before = newest();
-    open_tab(browser, "Fleet");
+    open_tab(browser, "Machines");
     browser.follow("#machines a", "ada-laptop");
     browser.follow("button", "Back up now");
     browser.wait_for("document.querySelector('#notice code').textContent.startsWith('nuthatch order back')");
@@ -129,7 +129,7 @@ fn order_a_backup(browser: &mut Browser, demo: &Demo) {
 fn change_a_policy(browser: &mut Browser, demo: &Demo) {
     open_tab(browser, "Policies");
     browser.follow("tbody a", "client:grace-laptop");
-    browser.click("summary", "Verification");
+    browser.click("summary", "Checks");
     browser.fill("[name='set.overdue']", "soon");
     browser.click("summary", "Files");
     browser.click("label:has([name='set.one_file_system'])", "On");
@@ -142,10 +142,10 @@ fn change_a_policy(browser: &mut Browser, demo: &Demo) {
     assert_eq!(browser.evaluate(typed), json!(["9d", "true"]));
     browser.follow("button", "Preview changes");
     browser.wait_for("document.querySelector('#affected').innerText.includes('grace-laptop')");
-    browser.follow("button", "Save policy");
+    browser.follow("button", "Save");
     let verdict = || demo.operator(&["client", "show", "grace-laptop"]);
     eventually(verdict, |shown| !shown["concerns"].to_string().contains("\"late\""));
-    open_tab(browser, "Fleet");
+    open_tab(browser, "Machines");
     browser.wait_for("!/late/.test(document.querySelector('h1').innerText)");
 }
 

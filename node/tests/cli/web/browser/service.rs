@@ -22,7 +22,7 @@ pub(super) fn sign_in_on_a_phone(browser: &mut Browser, demo: &Demo) {
     browser.fill("[type=password]", "correct horse");
     browser.submit();
     order_a_backup(browser, demo);
-    for tab in ["Fleet", "Alerts", "Storage", "Policies", "Tokens", "Orchestrators"] {
+    for tab in ["Machines", "Alerts", "Storage", "Policies", "Tokens", "Orchestrators"] {
         open_tab(browser, tab);
         assert_eq!(browser.evaluate("document.title"), format!("{tab} · Nuthatch"));
         assert_eq!(browser.evaluate("document.documentElement.scrollWidth <= 390"), true, "{tab} is too wide");

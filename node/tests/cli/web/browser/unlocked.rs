@@ -73,6 +73,7 @@ fn the_unlocked_service_does_each_job_and_the_locked_one_changes_nothing() {
 
     // The form was loaded while the page was unlocked, and is sent after the time is up.
     browser.open(&format!("{url}/fleet/{OWN}"));
+    browser.click("summary", "Manage");
     browser.fill("#rename input", "too-late");
     drop(service);
     let _service = start_service("1");
@@ -117,12 +118,12 @@ fn add_a_job_that_waits_for_the_passphrase(browser: &mut Browser, fleet: &Fleet)
     let before = stored();
     open_machine(browser, OWN);
     browser.follow("#folders a", "Add a job");
-    browser.fill("[name=job]", "photos");
+    browser.fill("[name=job]", "Photos");
     browser.fill("[name=folders]", &fleet.file("photos"));
     browser.fill("[name=exclude]", "<img src=x>*.iso");
     browser.follow("button", "Preview changes");
     expect(browser, "Affects 1 machine");
-    browser.follow("button", "Save policy");
+    browser.follow("button", "Save");
     expect(browser, "Unlock to make this change");
     type_passphrase(browser, PASSWORD);
     expect(browser, "The passphrase is wrong");
@@ -144,6 +145,7 @@ fn add_a_job_that_waits_for_the_passphrase(browser: &mut Browser, fleet: &Fleet)
 
 fn pause_until_a_date(browser: &mut Browser, fleet: &Fleet) {
     open_machine(browser, OTHER);
+    browser.click("summary", "Manage");
     browser.evaluate("(input => (input.value = input.max))(document.querySelector('#until'))");
     browser.follow("#pause button", "Pause");
     expect(browser, "to pause until");
@@ -156,7 +158,7 @@ fn pin_forget_and_undelete(browser: &mut Browser, fleet: &Fleet) {
         browser.follow(".ticked button", button);
     };
     open_machine(browser, OWN);
-    browser.follow("#snapshots a", "Pin, forget or undelete");
+    browser.follow("#snapshots", "");
     press(browser, "Pin");
     assert_audited(fleet, "snapshots pinned");
     press(browser, "Unpin");
@@ -174,12 +176,13 @@ fn pin_forget_and_undelete(browser: &mut Browser, fleet: &Fleet) {
 
 fn rename(browser: &mut Browser, fleet: &Fleet) {
     open_machine(browser, OTHER);
+    browser.click("summary", "Manage");
     browser.fill("#rename input", NEW_NAME);
     browser.follow("button", "Rename");
     expect(browser, &format!("Renamed {OTHER} to {NEW_NAME}"));
     assert_eq!(browser.evaluate("document.querySelector('#rename input').value"), NEW_NAME);
     assert_eq!(fleet.operator(&["client", "show", NEW_NAME]).well()["name"], NEW_NAME);
-    for tab in ["Fleet", "Audit log"] {
+    for tab in ["Machines", "Audit log"] {
         open_tab(browser, tab);
         expect(browser, NEW_NAME);
     }
@@ -189,9 +192,9 @@ fn find_no_files_and_no_papers(browser: &mut Browser) {
     let paths = json!(["/restore", "/storage/sheet", format!("/fleet/{OWN}/kit")]);
     let statuses = format!("Promise.all({paths}.map(path => fetch(path).then(reply => reply.status)))");
     assert_eq!(browser.evaluate(&statuses), json!([404, 403, 403]));
-    open_tab(browser, "Fleet");
+    open_tab(browser, "Machines");
     browser.follow("#machines a", OWN);
-    browser.follow("a", "its kit lost");
+    browser.follow("#replace", "");
     expect(browser, "nuthatch token create --recover own");
     assert!(!browser.text().contains("Create recovery token"));
 }
