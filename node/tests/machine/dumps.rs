@@ -22,7 +22,7 @@ fn run_with_podman(case: &str) {
 }
 
 #[test]
-#[ignore = "needs root and Debian's postgresql"]
+#[ignore = "needs root and Debian's postgresql and sqlite3"]
 fn every_postgresql_cluster_is_dumped_or_archived() {
     run_on_host("postgresql");
 }

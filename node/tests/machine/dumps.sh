@@ -37,7 +37,8 @@ postgresql() {
     mkdir -p $to/postgresql
     echo mine >$to/postgresql/shop.sql
 
-    "$hook"
+    # This is cron's environment.
+    env -i PATH=/usr/bin:/bin "$hook"
     grep mine $to/postgresql/shop.sql
     grep 'row of main' $to/postgresql.sql
     grep 'row of shop' "$to/postgresql$data/shop.sql"
@@ -76,7 +77,21 @@ postgresql() {
 
     echo 'local all all reject' >"/etc/postgresql/$version/old/pg_hba.conf"
     pg_ctlcluster "$version" old restart
+    sql main "CREATE TABLE later AS SELECT 'later row' AS x"
+    # A list from Notepad. The hook's copy reads it from outside this machine's /etc.
+    sqlite3 '/run/my notes.db' 'CREATE TABLE notes (x)'
+    printf '\357\273\277/run/gone.db\r\n\r\n # A comment\r\n /run/my notes.db \r' >/run/list
+    sed 's,^list=.*,list=/run/list,' "$hook" | install /dev/stdin /var/lib/hook
+    hook=/var/lib/hook
+
+    # A failure keeps the previous dump, and costs no other.
     refuses "$data/old is running"
+    grep '^cannot dump /run/gone.db: ' /run/said
+    [ "$(grep -c '^cannot dump' /run/said)" = 2 ]
+    grep 'row of old' "$to/postgresql$data/old.sql"
+    grep 'later row' $to/postgresql.sql
+    [ "$(sqlite3 "$to/sqlite/run/my notes.db" .tables)" = notes ]
+    if tar -tf $to/postgresql/other-files.tar | grep /base/; then exit 1; fi
 }
 
 mysql() {
@@ -100,7 +115,13 @@ mysql() {
     # This row exceeds the dump program's default packet size.
     mariadb -e 'SET GLOBAL max_allowed_packet = 100000000'
     mariadb -e "CREATE TABLE shop.scans (x LONGBLOB); INSERT shop.scans VALUES (REPEAT('a', 30000000))"
-    "$hook"
+    # systemd sets no HOME.
+    cp "$hook" /var/lib/hook
+    hook=/var/lib/hook
+    mount -t tmpfs none /root
+    printf '[mariadb-dump]\nskip-dump-date\n' >/root/.my.cnf
+    env -u HOME "$hook"
+    grep -x -e '-- Dump completed' $to/mysql.sql
     mariadb -e 'DROP TABLE shop.scans'
     grep 'row of /var/lib/mysql/main' $to/mysql.sql
     grep -i 'flush privileges' $to/mysql.sql
