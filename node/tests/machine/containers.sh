@@ -3,6 +3,7 @@
 # It must run as root in new mount, network and process namespaces, whose end stops the containers and the cluster.
 set -eux
 program=$1
+manual=$(realpath "$(dirname "$0")/../../../docs/containers.md")
 to=/var/backups/containers/podman
 for directory in /run /srv /var/backups /var/lib /var/log; do
     mount -t tmpfs -o mode=755 none $directory
@@ -56,12 +57,16 @@ install -d -o postgres "$PGDATA"
 as_postgres="setpriv --reuid postgres --regid postgres --clear-groups"
 echo "$POSTGRES_PASSWORD" >/tmp/password
 [ -e "$PGDATA/PG_VERSION" ] || $as_postgres initdb --no-sync -U "$POSTGRES_USER" --auth scram-sha-256 --pwfile /tmp/password
+echo "CREATE DATABASE $POSTGRES_USER" | $as_postgres postgres --single postgres
 exec $as_postgres postgres -c fsync=off -c jit=off
 END
     cat >image/mariadb <<'END'
 mariadb-install-db --user=mysql --datadir=/var/lib/mysql --skip-test-db --innodb-log-file-size=8M
+health="$(cat /proc/sys/kernel/random/uuid)\"&/"
+printf '[client]\nuser=healthcheck\npassword=%s\n' "$health" >/var/lib/mysql/.my-healthcheck.cnf
 cat >/tmp/init <<SQL
 ALTER USER root@localhost IDENTIFIED BY '$(cat "${MARIADB_ROOT_PASSWORD_FILE:-/proc/sys/kernel/random/uuid}")';
+CREATE USER healthcheck@localhost IDENTIFIED BY '$health';
 CREATE DATABASE shop;
 GRANT ALL ON shop.* TO shop@localhost IDENTIFIED BY 'of the shop';
 SQL
@@ -132,6 +137,14 @@ in_mariadb() {
     podman exec --interactive "$name" mariadb --user=shop '--password=of the shop' -NB shop "$@"
 }
 
+# load EXAMPLE DUMP CONTAINER: runs the manual's commands that load the dump of its container EXAMPLE.
+load() {
+    awk -v dump="/$1.sql" '/^```/ { if (index(block, dump)) print block; block = ""; next } { block = block $0 "\n" }' "$manual" |
+        sed -E "s,docker/$1.sql,podman/$2.sql,; s,docker exec( -i)? $1,podman exec\1 $3,; s,^nuthatch,$program," >load
+    grep "$2.sql" load
+    bash load
+}
+
 # Prints transactions that add a row to each of two tables, so that a dump that mixes two moments has unequal tables.
 transfers() {
     set +x
@@ -145,12 +158,12 @@ dumps() {
     tables='CREATE TABLE credits (x int); CREATE TABLE debits (x int)'
     count='SELECT count(*) FROM credits'
     balance='SELECT (SELECT count(*) FROM credits) - (SELECT count(*) FROM debits)'
-    echo 'of root' >/srv/app/password
+    echo of-root >/srv/app/password
     with_password='--env MARIADB_ROOT_PASSWORD_FILE=/password --volume /srv/app/password:/password:ro'
     start_postgresql pg
     # shellcheck disable=SC2086 # it holds several options
     start_mariadb maria $with_password
-    start_mariadb random --env MARIADB_RANDOM_ROOT_PASSWORD=1 --env MYSQL_USER=shop --env 'MYSQL_PASSWORD=of the shop'
+    start_mariadb random --env MARIADB_ROOT_PASSWORD_HASH=unknown --env MYSQL_USER=shop --env 'MYSQL_PASSWORD=of the shop'
     in_postgresql pg -c "$tables"
     in_mariadb maria -e "$tables"
     in_mariadb random -e "$tables"
@@ -175,23 +188,37 @@ dumps() {
     touch finished
 
     start_postgresql new-pg
-    nuthatch dump latest:$to/pg.sql | in_postgresql new-pg
+    load db pg new-pg
+    if load db pg new-pg; then exit 1; fi
     [ "$(in_postgresql new-pg -c "$balance")" = 0 ]
     [ "$(in_postgresql new-pg -c "$count")" -gt 0 ]
     [ "$(in_postgresql new-pg -c "$count")" -lt "$(in_postgresql pg -c "$count")" ]
     # shellcheck disable=SC2086
-    start_mariadb new-maria $with_password
-    nuthatch dump latest:$to/maria.sql | podman exec --interactive new-maria mariadb '--password=of root'
+    start_mariadb new-maria $with_password --env MARIADB_ROOT_PASSWORD=of-root
+    load shop maria new-maria
+    podman exec new-maria mariadb --defaults-extra-file=/var/lib/mysql/.my-healthcheck.cnf -e 'SELECT 1'
     [ "$(in_mariadb new-maria -e "$balance")" = 0 ]
     [ "$(in_mariadb new-maria -e "$count")" -gt 0 ]
     [ "$(in_mariadb new-maria -e "$count")" -lt "$(in_mariadb maria -e "$count")" ]
     podman rm --force --time 0 new-pg new-maria
 
-    # A failed dump fails the backup, and the previous dump stays.
+    # The server was upgraded, but its table of events was not.
+    podman exec maria mariadb -pof-root -e 'ALTER TABLE mysql.event DROP COLUMN body_utf8; FLUSH TABLES'
+    nuthatch backup
+
+    # A failed dump fails the run. The snapshot has the previous dump, and the other dumps and files are current.
     cp $to/maria.sql previous
+    echo new >/srv/app/files/photo
+    in_postgresql pg -c 'CREATE TABLE later (x int)'
     in_mariadb maria -e 'CREATE VIEW broken AS SELECT * FROM debits; DROP TABLE debits'
     backup_fails 'cannot dump the container maria'
-    cmp $to/maria.sql previous
+    nuthatch dump latest:$to/maria.sql | cmp - previous
+    nuthatch dump latest:$to/pg.sql | grep 'CREATE TABLE public.later'
+    [ "$(nuthatch dump latest:/srv/app/files/photo)" = new ]
+    env -u NUTHATCH_HOME HOME=/run/test "$program" status | grep 'cannot dump the container maria.*its dump is from'
+    [ "$(nuthatch client show host | awk '/^health/ { print $2 }')" = failing ]
+    echo changed >/srv/app/password
+    backup_fails "must have root's current password"
     podman rm --force --time 0 maria
     idle odd --label 'nuthatch.dump=; touch /run/test/ran' plain
     backup_fails 'the container odd has an unknown value'
@@ -205,6 +232,19 @@ dumps() {
     nuthatch backup >said 2>&1
     if grep Warning said; then exit 1; fi
     [ "$(cd $to && echo ./*)" = './app.json ./pg.json ./pg.sql' ]
+
+    # Servers in other images are found by their processes. Only one that has had a dump fails the run.
+    podman run --detach --name other --env POSTGRES_USER=shop --env "POSTGRES_PASSWORD=it's \$ecret" --env PGDATA=/data \
+        --env "PATH=/usr/lib/postgresql/$version/bin:/usr/bin" plain sh /postgres
+    for server in mysqld mongod; do
+        podman run --detach --name $server plain sh -c "cp /usr/bin/sleep /$server && exec /$server 3000"
+    done
+    eventually in_postgresql other -c 'SELECT 1'
+    nuthatch backup >said 2>&1
+    nuthatch dump latest:$to/other.sql | grep 'CREATE ROLE shop'
+    [ "$(sed -n 's/^Warning: The database in the container \([a-z]*\) is not dumped.*/\1/p' said | xargs)" = 'mongod mysqld' ]
+    in_postgresql other -c "ALTER ROLE shop PASSWORD 'changed'"
+    backup_fails 'cannot dump the container other'
 }
 
 start_agent() {
@@ -226,6 +266,24 @@ stops() {
     nuthatch backup
     [ "$(nuthatch dump latest:/srv/app/state)" = stopped ]
     is app running
+
+    # A stop would unmount this volume, until its directory is a source itself.
+    mkdir /srv/photos
+    echo cat >/srv/photos/cat
+    podman volume create --opt type=none --opt o=bind --opt device=/srv/photos photos
+    idle album --label nuthatch.stop=true --volume photos:/data plain
+    volumes=/var/lib/containers/storage/volumes
+    nuthatch policy set tag:docker sources+=$volumes
+    nuthatch backup 2>&1 | grep '^Warning: The container album is paused'
+    [ "$(nuthatch dump latest:$volumes/photos/_data/cat)" = cat ]
+    is album running
+    podman stop album
+    nuthatch backup 2>&1 | grep '^Warning: The volume photos is not backed up'
+    podman start album
+    nuthatch policy set tag:docker sources+=/srv/photos
+    nuthatch backup >said 2>&1
+    if grep Warning said; then exit 1; fi
+    podman rm --force --time 0 album
 
     # A stop would delete this one.
     idle brief --rm --label nuthatch.stop=true plain
