@@ -46,7 +46,11 @@ services:
     cap_add: [DAC_OVERRIDE, DAC_READ_SEARCH, CHOWN, FOWNER, FSETID]
     # SELinux keeps a confined container from the machine's files.
     security_opt: *host-files
-    volumes: [client:/var/lib/nuthatch, /etc/localtime:/etc/localtime:ro, "${SOURCE:-/}:/host:ro"]
+    volumes:
+      - client:/var/lib/nuthatch
+      - /etc/localtime:/etc/localtime:ro
+      # It also sees the disks that are mounted later. If the engine refuses that, set PROPAGATION to nothing.
+      - { type: bind, source: "${SOURCE:-/}", target: /host, read_only: true, bind: { propagation: "${PROPAGATION-rslave}" } }
 
   # The only service that can write to this machine's files.
   restore:

@@ -6,9 +6,9 @@
 #   STATE              the directory of the keys and settings
 #   BACKUPS            the directory of the backups
 #   SHARES             the directory below which the client may read
+# Where the engine refuses to start a container, docs/nas.md has the values for PROPAGATION and NO_NEW_PRIVILEGES.
 #
-# Mounts are written in the long form, which fails if the directory is missing. The short form would create it for root,
-# and on the system disk. They keep their paths, so that messages and policies name the paths of the NAS.
+# Mounts keep their paths, so that messages and policies name the paths of the NAS.
 
 x-node: &node
   image: ${IMAGE:-localhost/nuthatch}
@@ -19,11 +19,16 @@ x-node: &node
   tmpfs: [/tmp]
   cap_drop: [ALL]
   # Under SELinux, relabelling would walk all backups at each start, and would lock the file server out of its shares.
-  security_opt: [no-new-privileges, label=disable]
+  security_opt: ["no-new-privileges=${NO_NEW_PRIVILEGES:-true}", label=disable]
   stop_grace_period: 30s
   restart: unless-stopped
 
-x-backups: &backups { type: bind, source: "${BACKUPS:?set BACKUPS in .env}", target: "${BACKUPS}" }
+# A mount fails if its directory is missing. Otherwise the engine would create it for root, and on the system disk.
+x-bind: &bind
+  type: bind
+  bind: { create_host_path: false }
+
+x-backups: &backups { <<: *bind, source: "${BACKUPS:?set BACKUPS in .env}", target: "${BACKUPS}" }
 x-time-zone: &time-zone /etc/localtime:/etc/localtime:ro
 
 services:
@@ -35,7 +40,7 @@ services:
     command: [status]
     working_dir: ${STATE:?set STATE in .env}
     environment: { HOME: /tmp, NUTHATCH_HOME: "${STATE}" }
-    volumes: [{ type: bind, source: "${STATE}", target: "${STATE}" }, *backups, *time-zone]
+    volumes: [{ <<: *bind, source: "${STATE}", target: "${STATE}" }, *backups, *time-zone]
 
   # The orchestrator and the built-in storage.
   server:
@@ -43,8 +48,8 @@ services:
     profiles: [server]
     command: [node, run, --config, "${STATE}/server.toml"]
     volumes:
-      - { type: bind, source: "${STATE}/server.toml", target: "${STATE}/server.toml", read_only: true }
-      - { type: bind, source: "${STATE}/server", target: "${STATE}/server" }
+      - { <<: *bind, source: "${STATE}/server.toml", target: "${STATE}/server.toml", read_only: true }
+      - { <<: *bind, source: "${STATE}/server", target: "${STATE}/server" }
       - *backups
       - *time-zone
 
@@ -52,7 +57,7 @@ services:
     <<: *node
     profiles: [server]
     command: [web, serve, --dir, "${STATE}/web"]
-    volumes: [{ type: bind, source: "${STATE}/web", target: "${STATE}/web" }, *time-zone]
+    volumes: [{ <<: *bind, source: "${STATE}/web", target: "${STATE}/web" }, *time-zone]
 
   # Backs up the shares of this NAS.
   client: &client
@@ -64,7 +69,14 @@ services:
     cap_add: [DAC_OVERRIDE, DAC_READ_SEARCH, CHOWN, FOWNER, FSETID]
     volumes:
       - client:/var/lib/nuthatch
-      - { type: bind, source: "${SHARES:-/volume1}", target: "/host${SHARES:-/volume1}", read_only: true }
+      - type: bind
+        source: ${SHARES:-/volume1}
+        target: /host${SHARES:-/volume1}
+        read_only: true
+        bind:
+          # The client also sees a share that is mounted or unlocked after its container has started.
+          propagation: ${PROPAGATION-rslave}
+          create_host_path: false
       - *time-zone
 
   # The only service that can write to the shares.
@@ -76,7 +88,7 @@ services:
     command: [--help]
     volumes:
       - client:/var/lib/nuthatch
-      - { type: bind, source: "${SHARES:-/volume1}", target: "/host${SHARES:-/volume1}" }
+      - { <<: *bind, source: "${SHARES:-/volume1}", target: "/host${SHARES:-/volume1}" }
       - *time-zone
 
   # Only the built-in storage, for the copy of another cluster.
@@ -85,8 +97,8 @@ services:
     profiles: [storage]
     command: [node, run, --config, /state/storage.toml]
     volumes:
-      - { type: bind, source: "${STATE}", target: /state }
-      - { type: bind, source: "${BACKUPS}", target: /backups }
+      - { <<: *bind, source: "${STATE}", target: /state }
+      - { <<: *bind, source: "${BACKUPS}", target: /backups }
 
 volumes:
   # It has the client's keys, and `down --volumes` deletes it.
