@@ -13,7 +13,7 @@ use protocol::share::{self, ShareToken};
 
 use super::{
     ChainGaps, KitArgs, ReaderSession, Source,
-    from_storage::{FromStorageArgs, open_with_keys},
+    from_storage::{FromStorageArgs, find_repository, open_with_keys},
     source::Workspace,
 };
 use crate::{
@@ -195,6 +195,7 @@ impl ReadArgs {
         let env = Env { storages: Arc::new(storages.with_directories()), ..workspace.env().clone() };
 
         let opening = async {
+            let storage = find_repository(&env, storage, &credential).await;
             let mut reader = match &kits {
                 Some(kits) => {
                     open_with_keys(&env, (&storage, &credential), kits, self.storage.client.as_deref(), output).await?

@@ -3,14 +3,20 @@
 use std::{ffi::OsString, path::PathBuf};
 
 use actors_client::{RingOpener, StorageReader, StoredMachines};
-use env::Env;
-use protocol::record::{Storage, StorageCredential};
+use env::{Env, store::StoreError};
+use protocol::{
+    names::MARKER,
+    record::{Storage, StorageCredential},
+};
 use repo::{Kind, RepoError};
 
 use super::by_recovery_key;
 use crate::{
     error::CliError,
-    storage::args::{BucketArgs, CredentialArgs},
+    storage::{
+        args::{BucketArgs, CredentialArgs},
+        recovery::SETUP_SUBDIRECTORY,
+    },
     terminal::output::Output,
 };
 
@@ -96,6 +102,22 @@ impl FromStorageArgs {
         ];
         all.into_iter().filter_map(|(option, value)| Some((option, value?))).collect()
     }
+}
+
+/// Adds the prefix that `setup` adds to an address without one, if the repository is only there.
+pub(super) async fn find_repository(env: &Env, given: Storage, credential: &StorageCredential) -> Storage {
+    if !given.prefix.is_empty() {
+        return given;
+    }
+    // The key that `setup` creates is refused outside its prefix.
+    let marker = find_marker(env, &given, credential).await;
+    let is_absent = matches!(marker, Err(StoreError::NotFound { .. } | StoreError::Refused { .. }));
+    let of_setup = Storage { prefix: SETUP_SUBDIRECTORY.into(), ..given.clone() };
+    if is_absent && find_marker(env, &of_setup, credential).await.is_ok() { of_setup } else { given }
+}
+
+async fn find_marker(env: &Env, storage: &Storage, credential: &StorageCredential) -> Result<u64, StoreError> {
+    env.storages.store(storage, credential)?.head(MARKER).await
 }
 
 /// Opens the storage with the contents of --kit-file. A recovery key reads the machine that `client` names.

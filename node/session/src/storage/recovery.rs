@@ -10,6 +10,8 @@ pub const BUILT_IN_BUCKET: &str = "nuthatch";
 /// See [`BUILT_IN_BUCKET`].
 pub const BUILT_IN_PREFIX: &str = "repository";
 
+/// The directory or prefix that `setup` stores in.
+pub const SETUP_SUBDIRECTORY: &str = "nuthatch";
 /// A copy's directory on its disk or remote.
 pub const COPY_SUBDIRECTORY: &str = "nuthatch-copy";
 

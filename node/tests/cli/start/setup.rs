@@ -346,6 +346,35 @@ fn real_server_gets_a_bucket_and_a_restricted_key() {
     site.use_storage("storage prune --now", &format!("{address}/nuthatch --credentials-file key"));
 }
 
+#[test]
+#[ignore = "needs MinIO"]
+fn versioned_bucket_is_freed_and_read_with_the_recovery_key() {
+    let site = Site::new();
+    let address = format!("{}/{}", real_server(&site), unique_name(&site));
+    let options = format!("{address} --admin-credentials-file key --recovery-key");
+    let made = run(site.setup(&options).arg("--json")).well();
+    let server = site.join(&made);
+    let old = site.run("snapshot create").well()["snapshot"].as_str().unwrap().to_owned();
+    put_noise_files(&site.path("source"), Noise { mebibytes: 1, seed: 2 });
+    site.run("snapshot create").well();
+    assert!(polls().any(|()| site.run("cluster status").json()["orchestrators"][0]["segments_waiting"] == 0));
+    site.run(&format!("snapshot forget --client a {old} --yes")).well();
+
+    // The cluster's key cannot remove versions, so the command must not claim the space.
+    let freed = run(&mut site.command("storage free --yes"));
+    let said = format!("{}{}", freed.stdout, freed.stderr);
+    assert_eq!(freed.code, 1, "{freed:?}");
+    assert!(said.contains("that space is not free yet") && said.contains("remove the old versions"), "{said}");
+    assert_eq!(site.run(&format!("snapshot undelete --client a {old}")).code, 1);
+    site.assert_restores("back", "");
+
+    drop(server);
+    put(&site.path("words"), &crate::emergencies::recovery_tokens::joined(&made["recovery_key"]));
+    // The address is the one that `setup` was given, without the prefix that it has added.
+    let by_words = format!("--kit-file words --client a --from-storage {address} --credentials-file key");
+    site.assert_restores("by-words", &by_words);
+}
+
 impl Site {
     /// Sets up a server with a fleet page, one backup and a copy on the disk `usb`. Saves the sheet, and leaves it running.
     fn before_the_loss(&self) -> Node {

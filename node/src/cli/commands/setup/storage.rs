@@ -26,7 +26,7 @@ use super::{
 /// The name of the storage.
 pub const STORAGE: &str = "main";
 /// The directory or prefix that setup stores in.
-pub const SUBDIRECTORY: &str = "nuthatch";
+pub const SUBDIRECTORY: &str = node_session::storage::recovery::SETUP_SUBDIRECTORY;
 pub const STORAGE_PORT: u16 = 9300;
 
 /// The result of the choice.
