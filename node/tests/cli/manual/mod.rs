@@ -2,6 +2,7 @@
 
 pub mod advice;
 mod at_a_terminal;
+mod company;
 mod erasing;
 mod jobs;
 mod links;
@@ -11,6 +12,7 @@ mod recipes;
 mod reference;
 mod terminal;
 mod transcripts;
+mod vault;
 
 use std::path::{Path, PathBuf};
 

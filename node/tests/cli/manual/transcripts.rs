@@ -254,6 +254,8 @@ fn every_page_with_a_transcript_is_run() {
                 super::recipes::REBUILDS,
                 super::jobs::PAGE,
                 super::erasing::PAGE,
+                super::company::PAGE,
+                super::vault::PAGE,
                 super::migrating::PAGE,
                 QUICK_START,
                 DRILL,
