@@ -2,6 +2,7 @@
 # It must run as root in new mount, network and process namespaces, whose end stops the servers.
 set -eux
 hook=$1
+manual=$(realpath "$(dirname "$0")/../../../docs/databases.md")
 to=/var/backups/databases
 for directory in /run /var/backups /var/lib /var/log; do
     mount -t tmpfs -o mode=755 none $directory
@@ -47,6 +48,14 @@ postgresql() {
     grep /main/postgresql.auto.conf /run/listed
     grep /space/PG_9.6_201608131/table /run/listed
     if grep -e /base/ -e "/space/PG_${version}_" /run/listed; then exit 1; fi
+
+    # The manual's command loads a dump into a new cluster, and fails in one that has the data.
+    load=$(sed -n '/^nuthatch dump.*postgresql.sql/,/psql/p' "$manual" | sed "s,^nuthatch dump [^ ]*,cat $to/postgresql$data/shop.sql,")
+    pg_createcluster "$version" new --start -- --no-sync
+    PGCLUSTER=$version/new sh -c "$load"
+    sql new 'SELECT x FROM rows' | grep 'row of shop'
+    if PGCLUSTER=$version/new sh -c "$load"; then exit 1; fi
+    pg_dropcluster --stop "$version" new
 
     # An unchanged cluster is not archived again.
     inode=$(stat -c %i "$to/postgresql$data/old.tar")
