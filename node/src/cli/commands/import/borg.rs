@@ -63,7 +63,8 @@ pub struct Args {
 /// Runs `import borg`.
 pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let scratch = program::scratch_directory()?;
-    // Borg rewrites its security directory on every access. With a copy, it still notices a replaced repository.
+    // Borg writes to its security directory if a repository is new to it, or has changed or moved. With a copy, it
+    // still notices a replaced repository.
     if let Some(security) = security_directory().filter(|security| security.is_dir()) {
         copy_security_records(&security, &scratch.path().join("security"))
             .map_err(|error| CliError::file("copy", &security, &error))?;
