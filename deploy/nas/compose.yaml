@@ -57,7 +57,7 @@ services:
     <<: *node
     profiles: [server]
     command: [web, serve, --dir, "${STATE}/web"]
-    volumes: [{ <<: *bind, source: "${STATE}/web", target: "${STATE}/web" }, *time-zone]
+    volumes: [{ <<: *bind, source: "${STATE}/web", target: "${STATE}/web" }, "agent:/run/nuthatch:ro", *time-zone]
 
   # Backs up the shares of this NAS.
   client: &client
@@ -69,6 +69,7 @@ services:
     cap_add: [DAC_OVERRIDE, DAC_READ_SEARCH, CHOWN, FOWNER, FSETID]
     volumes:
       - client:/var/lib/nuthatch
+      - agent:/run/nuthatch
       - type: bind
         source: ${SHARES:-/volume1}
         target: /host${SHARES:-/volume1}
@@ -103,3 +104,5 @@ services:
 volumes:
   # It has the client's keys, and `down --volumes` deletes it.
   client: { name: nuthatch-client }
+  # It has the agent's socket, on which the page reads the folders that `web files` has granted.
+  agent: {}
