@@ -15,7 +15,7 @@ use env::Clock as _;
 use node_host::{SystemClock, text_file};
 use node_session::{
     command,
-    error::CliError,
+    error::{CliError, ErrorCode},
     session::OperatorSession,
     storage::{NewStorage, storages},
     systemd::{STORAGE_CONFIG, write_config},
@@ -80,19 +80,7 @@ pub async fn finish(args: &Args, state: &mut State, home: &Path, output: Output)
         return Ok(());
     }
     let address = state.socket(state.port);
-    let announce = async |session: &OperatorSession| {
-        session.operator.reconnect(std::slice::from_ref(&address)).await?;
-        let Some(directory) = &state.directory else { return Ok(()) };
-        let (mut storage, credential) = cluster::built_in(state, directory).await?;
-        let known = cluster::own_storage(state, storages(session).await?)?;
-        // After a promotion, the primary is no longer on this server's disk.
-        if known.ca_certificates == storage.ca_certificates {
-            storage.name = known.name;
-            NewStorage { adopt: true, ..NewStorage::new(storage, credential) }.add(session).await?;
-        }
-        Ok(())
-    };
-    Box::pin(OperatorSession::with(&args.home, announce)).await.map_err(|error| {
+    Box::pin(announce_once_started(args, state)).await.map_err(|error| {
         error.hint(format!(
             "Check that the address leads to this machine, and run {} again.",
             command!("nuthatch setup --address HOST")
@@ -112,6 +100,34 @@ pub async fn finish(args: &Args, state: &mut State, home: &Path, output: Output)
     if state.is_on_loopback() {
         output
             .note(&format!("Note: Each client on this machine needs {}.", command!("nuthatch reconnect {}", address)));
+    }
+    Ok(())
+}
+
+/// systemd does not wait until a service listens, which takes seconds on a small machine.
+async fn announce_once_started(args: &Args, state: &State) -> Result<(), CliError> {
+    let clock = SystemClock::new();
+    let give_up = clock.monotonic() + cluster::START_TIMEOUT;
+    loop {
+        let attempt = OperatorSession::with(&args.home, async |session| announce(session, state).await);
+        let announced = Box::pin(attempt).await;
+        let is_unanswered = announced.as_ref().is_err_and(|error| error.code == ErrorCode::Retry);
+        if !is_unanswered || !state.is_service || clock.monotonic() >= give_up {
+            return announced;
+        }
+        clock.sleep(cluster::START_PAUSE).await;
+    }
+}
+
+async fn announce(session: &OperatorSession, state: &State) -> Result<(), CliError> {
+    session.operator.reconnect(&[state.socket(state.port)]).await?;
+    let Some(directory) = &state.directory else { return Ok(()) };
+    let (mut storage, credential) = cluster::built_in(state, directory).await?;
+    let known = cluster::own_storage(state, storages(session).await?)?;
+    // After a promotion, the primary is no longer on this server's disk.
+    if known.ca_certificates == storage.ca_certificates {
+        storage.name = known.name;
+        Box::pin(NewStorage { adopt: true, ..NewStorage::new(storage, credential) }.add(session)).await?;
     }
     Ok(())
 }
