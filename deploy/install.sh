@@ -1,5 +1,6 @@
 #!/bin/sh
-# Downloads the static Linux program for this machine, verifies its checksum, and installs it.
+# Downloads the static Linux program for this machine, verifies its checksum, and installs it. In /usr/local/bin of a
+# machine with systemd, it also installs the units, so that `nuthatch setup` and `nuthatch enroll` outlast a reboot.
 #
 #     sh install.sh URL [DIRECTORY]
 #
@@ -24,6 +25,33 @@ download() { # NAME
     fi || fail "$url/$1 cannot be downloaded. Check the address of the release."
 }
 
+# Downloads the file whose name ends with a text, and sets $name. Returns 1 if the release has none.
+download_verified() { # ENDING
+    entry=$(grep -E -m 1 "^[0-9a-f]{64}  nuthatch-[0-9A-Za-z.+-]+-$1\$" "$work/SHA256SUMS") || return 1
+    name=${entry#*  }
+    download "$name"
+    [ "$(cd "$work" && sha256sum "$name")" = "$entry" ] ||
+        fail "$name does not match its checksum, so nothing was installed. Run this command again."
+}
+
+# The units run /usr/local/bin/nuthatch, and would hide those of the Debian package.
+can_use_units() {
+    [ "$(id -u)" = 0 ] && [ "${directory%/}" = /usr/local/bin ] && [ -d /run/systemd/system ] &&
+        [ ! -e /usr/lib/systemd/system/nuthatch-client.service ]
+}
+
+install_units() { # ARCHIVE
+    tar -x -f "$1" -C "$work"
+    install -d -m 755 /usr/local/lib/systemd/system /etc/nuthatch /etc/nuthatch/actions
+    install -m 644 "$work"/systemd/* /usr/local/lib/systemd/system
+    for config in client.toml orchestrator.toml; do
+        [ -e "/etc/nuthatch/$config" ] || install -m 644 "$work/examples/$config" /etc/nuthatch
+    done
+    systemctl daemon-reload
+    systemctl try-restart 'nuthatch-copy@*.service' 'nuthatch-remote@*.service' \
+        nuthatch-client nuthatch-orchestrator nuthatch-storage nuthatch-web
+}
+
 [ "$(uname -s)" = Linux ] || fail "This installer is for Linux. Download the file for your system from $url."
 case $(uname -m) in
 arm64) machine=aarch64 ;;
@@ -40,17 +68,20 @@ trap 'rm -rf "$work"' EXIT
 trap 'exit 1' HUP INT TERM
 
 download SHA256SUMS
-entry=$(grep -E -m 1 "^[0-9a-f]{64}  nuthatch-[0-9A-Za-z.+-]+-linux-$machine\$" "$work/SHA256SUMS") ||
-    fail "This release has no program for $machine. Build one from the source."
-name=${entry#*  }
-download "$name"
-[ "$(cd "$work" && sha256sum "$name")" = "$entry" ] ||
-    fail "$name does not match its checksum, so nothing was installed. Run this command again."
+units=
+if can_use_units && download_verified systemd.tar; then units=$work/$name; fi
+download_verified "linux-$machine" || fail "This release has no program for $machine. Build one from the source."
 
 chmod 755 "$work/$name"
 version=$("$work/$name" --version) || fail "$name does not run on this machine. Build the program from the source."
 mv -f "$work/$name" "$directory/nuthatch"
 echo "Installed $version as $directory/nuthatch."
+if [ -n "$units" ]; then
+    install_units "$units"
+    echo "Installed its systemd units. The services that you set up will start at boot."
+else
+    echo "No systemd units were installed. For backups after a reboot, see \"Start at boot\" in docs/install.md."
+fi
 case :$PATH: in
 *:"$directory":*) ;;
 *) echo "Add $directory to your PATH to run it by name." ;;
