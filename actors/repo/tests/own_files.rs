@@ -290,6 +290,18 @@ async fn grant_shows_its_folders_without_links_or_dot_names_and_its_references_e
 }
 
 #[tokio::test]
+async fn grant_hides_a_folder_whose_sources_may_lie_behind_a_link() {
+    let mut world = machine();
+    for path in ["/", "/srv", "/home"] {
+        world.files.change(path, |metadata| (metadata.uid, metadata.mode) = (0, 0o755));
+    }
+    world.backup(&["/home/ann/docs/thesis", "/srv/hers"]).await;
+    for (folder, is_shown) in [("/srv", true), ("/home", false), ("/home/ann", false), ("/home/ann/docs", false)] {
+        assert_eq!(grantee(&world, &[folder]).await.is_some(), is_shown, "{folder}");
+    }
+}
+
+#[tokio::test]
 async fn reference_serves_only_its_account_filter_and_node() {
     let mut world = machine();
     world.backup(&["/"]).await;

@@ -1,11 +1,16 @@
 //! Reduces a snapshot to the folders that were granted to an account.
 
-use protocol::{job::JobName, local::files::OwnExcerpt, path::Path};
+use protocol::{
+    format::{manifest::Manifest, tree::Entry},
+    job::JobName,
+    local::files::OwnExcerpt,
+    path::{Path, PathBuf},
+};
 
 use super::{LocalUser, filter::Filter, is_directory, own_sources};
 use crate::{
     error::{Kind, RepoError},
-    excerpt,
+    excerpt, paths,
     view::{View, snapshot::Snapshot},
 };
 
@@ -27,6 +32,9 @@ pub(super) async fn granted_excerpt(
             Err(error) if error.kind == Kind::NotFound => continue,
             way => way?,
         };
+        if may_have_followed_link(&snapshot.manifest, folder, &way) {
+            continue;
+        }
         let Some(entry) = way.last_mut().filter(|entry| is_directory(entry)) else { continue };
         sources.extend(own_sources(view, &snapshot.manifest, Filter::Granted, folder, entry).await?);
         Filter::Granted.mask_entry(keys, user, entry);
@@ -36,6 +44,8 @@ pub(super) async fn granted_excerpt(
 
     let (root, nodes) = excerpt::nest(keys, &ways)?;
     let mut manifest = excerpt::manifest(snapshot, first, root);
+    sources.sort();
+    sources.dedup();
     manifest.paths = sources;
     let is_granted = |path: &Path| user.granted.iter().any(|folder| path.starts_with(folder));
     let problems = snapshot.manifest.problems.iter().filter(|problem| is_granted(Path::new(&problem.path)));
@@ -44,4 +54,15 @@ pub(super) async fn granted_excerpt(
     manifest.tags.extend(job.and_then(|job| job.tag()));
     let excerpt = excerpt::assemble(keys, snapshot, Path::new(GRANTED_EXCERPT_PATH), &manifest, nodes);
     Ok(Some(OwnExcerpt { excerpt, domain: keys.domain.clone() }))
+}
+
+/// Whether the folder may hold files from elsewhere. A backup follows the links among the parents of a source, and
+/// stores them as directories, so a policy could name `FOLDER/link/shadow`. `way` leads from the root to the folder.
+fn may_have_followed_link(manifest: &Manifest, folder: &Path, way: &[Entry]) -> bool {
+    // Whoever can write above the folder can replace the folder itself with a link.
+    let is_replaceable =
+        way.iter().rev().skip(1).any(|above| above.attributes.uid != 0 || above.attributes.mode & 0o022 != 0);
+    let depth_max = if is_replaceable { 0 } else { 1 };
+    let mut sources = manifest.paths.iter().map(|source| PathBuf::from(paths::os(source)));
+    sources.any(|source| source.strip_prefix(folder).is_ok_and(|below| below.iter().count() > depth_max))
 }

@@ -97,10 +97,12 @@ fn the_page_reads_only_the_granted_folders_and_only_while_it_is_unlocked() {
 
     nothing_outside_the_grant_is_read(&home, unlocked, &snapshot);
     home.download(unlocked, &of_laptop, "source/photos/cat.txt").is(404, &[]);
-    // A policy makes the server back up more, also through the link.
-    let sources = ["outside", "source/photos/link/diary.txt"].map(|path| format!("sources+={}", fleet.file(path)));
-    fleet.set("cluster", &[&sources[0], &sources[1]]);
-    nothing_outside_the_grant_is_read(&home, unlocked, &back_up(fleet, "c"));
+    // A policy makes the server back up more, and then a file behind the link.
+    fleet.set("client:c", &[&format!("sources+={}", fleet.file("outside"))]);
+    let wider = back_up(fleet, "c");
+    fleet.set("client:c", &[&format!("sources={}", fleet.file("source/photos/link/diary.txt"))]);
+    home.download(unlocked, &back_up(fleet, "c"), "source/photos/link/diary.txt").is(404, &[]);
+    nothing_outside_the_grant_is_read(&home, unlocked, &wider);
 
     forged_requests_are_refused(&home, unlocked);
     only_the_words_replace_a_machine(&home, unlocked, &family_words);

@@ -37,7 +37,7 @@ pub fn check_granted_folder(folder: &Path) -> Result<PathBuf, CliError> {
 pub fn grant_folders(data_dir: &Path, account: &str, folders: &[PathBuf]) -> Result<Vec<PathBuf>, CliError> {
     let mut real = folders.iter().map(|folder| check_granted_folder(folder)).collect::<Result<Vec<_>, _>>()?;
     real.sort();
-    real.dedup_by(|inner, outer| inner.starts_with(outer));
+    real.dedup();
     let folders = real.iter().map(|folder| folder.display().to_string()).collect();
     FolderGrant { account: account.to_owned(), folders }.save(&open_data_dir(data_dir)?)?;
     Ok(real)
