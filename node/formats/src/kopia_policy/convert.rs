@@ -47,14 +47,14 @@ pub enum Sources {
 /// Converts all policies. The cluster's comes first. `present` is the policy that the cluster has now.
 pub fn convert(export: &Export, mode: Sources, present: &Layer) -> Vec<Converted> {
     let keep_within = present.settings.get("keep_within").filter(|setting| !setting.fixed);
-    let cluster = convert_cluster(export);
+    let cluster = convert_cluster(export, present);
     let hosts: BTreeSet<&str> = export.0.keys().map(|target| &*target.host).filter(|host| !host.is_empty()).collect();
     let hosts: Vec<_> =
         hosts.into_iter().map(|host| convert_host(export, host, &cluster.layer.settings, keep_within, mode)).collect();
     [cluster].into_iter().chain(hosts).collect()
 }
 
-fn convert_cluster(export: &Export) -> Converted {
+fn convert_cluster(export: &Export, present: &Layer) -> Converted {
     let target = Target::default();
     let mut findings = ReviewNotes::default();
     match export.0.get(&target) {
@@ -65,7 +65,9 @@ fn convert_cluster(export: &Export) -> Converted {
     let files = &global[0].1.files;
     let mut settings = file_settings(files, &target, &mut findings);
     settings.extend(retention(&global, &mut findings));
-    settings.extend(run_settings(&global, &mut findings));
+    if global[0].1.scheduling != Scheduling::default() || !present.settings.contains_key("schedule") {
+        settings.extend(run_settings(&global, &mut findings));
+    }
     let exclude = patterns::convert(&files.ignore, Base::Unknown, &target, &mut findings);
     if !exclude.is_empty() {
         settings.extend([list("exclude", false, exclude)]);

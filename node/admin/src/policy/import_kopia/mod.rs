@@ -96,8 +96,8 @@ pub async fn run(args: &Args, output: Output) -> Result<(), CliError> {
     for mut converted in convert(&export, mode, &cluster) {
         let kind = if args.as_tags { "tag" } else { "client" };
         let who = converted.host.as_ref().map_or_else(|| "cluster".into(), |host| format!("{kind}:{host}"));
-        converted.keep_present(present.remove(&who).unwrap_or_default());
-        let toml = render(&converted).map_err(|why| CliError::invalid(format!("cannot convert {who}: {why}")))?;
+        let toml = render(&mut converted, present.remove(&who).unwrap_or_default())
+            .map_err(|why| CliError::invalid(format!("cannot convert {who}: {why}")))?;
         files.push((args.output.join(file_of(&who)), toml));
         findings.extend(converted.findings.0);
     }
@@ -131,14 +131,19 @@ async fn present_policies(home: &HomeArgs) -> Result<BTreeMap<String, Layer>, Cl
     .await
 }
 
-/// The text of a policy file, after the checks that `policy apply` makes.
-fn render(converted: &Converted) -> Result<String, String> {
-    let layer = policy::normalize(converted.layer.clone())?;
-    policy::check(&Selector::Cluster, &layer, None)?;
+/// The text of a policy file with the `present` settings. The converted ones get the checks that `policy apply` makes.
+fn render(converted: &mut Converted, present: Layer) -> Result<String, String> {
+    converted.layer = policy::normalize(converted.layer.clone())?;
+    policy::check(&Selector::Cluster, &converted.layer, None)?;
+    converted.keep_present(present);
     let comments = converted.findings.0.iter().map(|finding| {
         format!("# {}\n", text::safe(&format!("{}, {}: {}", finding.target, finding.setting, finding.message)))
     });
-    Ok(format!("# Converted from Kopia's policies.\n{}\n{}", comments.collect::<String>(), policy_text::write(&layer)))
+    Ok(format!(
+        "# Converted from Kopia's policies.\n{}\n{}",
+        comments.collect::<String>(),
+        policy_text::write(&converted.layer)
+    ))
 }
 
 fn summary(report: &Report, args: &Args) -> String {

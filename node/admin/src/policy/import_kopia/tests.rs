@@ -45,10 +45,8 @@ impl Outcome {
         let mut layers = Layers::default();
         let mut findings = Vec::new();
         for mut converted in convert(export, mode, present) {
-            if converted.host.is_none() {
-                converted.keep_present(present.clone());
-            }
-            let layer = policy_text::read(&render(&converted).unwrap()).unwrap();
+            let kept = if converted.host.is_none() { present.clone() } else { Layer::default() };
+            let layer = policy_text::read(&render(&mut converted, kept).unwrap()).unwrap();
             match converted.host.as_deref() {
                 None => layers.layers.push((Selector::Cluster, layer)),
                 Some(name) if name == host => layers.layers.push((Selector::Tag(host.into()), layer)),
@@ -134,6 +132,8 @@ fn each_listed_source_keeps_its_schedule_and_the_cluster_its_settings() {
         ]
     );
     assert_eq!(web.field("schedule"), "every 1h");
+    let newcomer = Outcome::of_recording(recorded!("jobs/policies.json"), Some(list), "new", "schedule = 'every 2h'");
+    assert_eq!(newcomer.field("schedule"), "every 2h");
 
     let fleet = Outcome::of_recording(recorded!("fleet-policies.json"), Some(list), "web1", present);
     assert_eq!(fleet.field("sources"), "/srv/books,/srv/conf,/srv/pg/files");
