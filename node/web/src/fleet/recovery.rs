@@ -17,7 +17,8 @@ use crate::{
 };
 
 const HOUSEHOLD_STEPS: &str = "Install Nuthatch on the new machine, run `sudo nuthatch recover` as the sheet says, and \
-                               paste this line. It works once, within a day.";
+                               paste this line. On Windows, leave out sudo and use an administrator's terminal. The \
+                               line works once, within a day. Never type the words on the server.";
 
 #[derive(Template)]
 #[template(path = "fleet/recovery.html")]

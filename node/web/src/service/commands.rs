@@ -280,6 +280,11 @@ async fn password(args: NewPasswordArgs, output: Output) -> Result<(), CliError>
             Box::pin(new.prepare(session)).await.map(drop)
         })
         .await?;
+        output.note(&format!(
+            "Tokens, policies and alert targets that were made with the old password stay in force. If it was stolen, \
+             look for changes by the page in {}.",
+            command!("nuthatch audit")
+        ));
     } else {
         admin_key::check_password(&Home::on(Arc::new(open_directory(&directory)?)), &password)?;
         file.set_password(&SystemClock::new(), &password).await?;
