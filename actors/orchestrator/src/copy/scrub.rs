@@ -38,7 +38,8 @@ impl Task {
         for start in (0..count).step_by(PREFIXES_PER_STEP.into()) {
             let end = count.min(start + PREFIXES_PER_STEP);
             let some = objects.extract(|object| is_within(object, start..end));
-            concurrent::select(&some, self.own.bytes_in_flight(), |object, len| self.scrub_object(object, len)).await?;
+            let scrub_object = |object, len| self.scrub_object(object, len, count == PREFIXES);
+            concurrent::select(&some, self.own.bytes_in_flight(), scrub_object).await?;
             let next = u16::from(position.next) + end - start;
             // A read of all objects can begin at any position, and must end after the repairs that it makes.
             if next >= PREFIXES || end == PREFIXES {
@@ -56,9 +57,18 @@ impl Task {
     }
 
     /// Verifies one object within the bandwidth limit. Returns whether it was replaced.
-    async fn scrub_object(&self, object: Object, len: u64) -> Result<bool, Failure> {
+    async fn scrub_object(&self, object: Object, len: u64, is_full_read: bool) -> Result<bool, Failure> {
         self.own.admit(len).await;
-        let is_replaced = self.verify(&self.own, object).await?;
+        let mut verified = self.verify(&self.own, object).await;
+        // A failed scheduled scrub stays due, but nothing repeats a requested one, so it must reach a verdict itself.
+        if is_full_read
+            && verified.is_err()
+            && let Some(pause) = self.own.time_until_damaged(object)
+        {
+            self.context.env.clock.sleep(pause).await;
+            verified = Box::pin(self.verify(&self.own, object)).await;
+        }
+        let is_replaced = verified?;
         self.progress.advance(len);
         Ok(is_replaced)
     }

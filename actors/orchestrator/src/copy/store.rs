@@ -278,6 +278,11 @@ impl LocationStore {
         if is_damaged { Ok(()) } else { Err(failure) }
     }
 
+    /// The time for which an object that alone is unreadable must stay so before it counts as damaged.
+    pub fn time_until_damaged(&self, object: Object) -> Option<Duration> {
+        self.context.scrubber.time_until_damaged(&object.key()?)
+    }
+
     /// The domain of a pack, segment or commit, if the cluster knows it.
     pub fn domain_of(&self, object: Object) -> Option<DomainId> {
         let ledger = self.context.log.ledger().read();

@@ -93,6 +93,11 @@ impl Scrubber {
         self.last_archived().take_if(|(archived, _)| archived == key);
     }
 
+    /// The time for which an object whose last read has failed must keep failing before it counts as damaged.
+    pub fn time_until_damaged(&self, key: &ObjectKey) -> Option<Duration> {
+        self.unreadable.tried(key)?.left()
+    }
+
     /// An object that was recently found in an archive class.
     pub fn archived(&self, now: Duration) -> Option<ObjectKey> {
         self.last_archived().filter(|(_, at)| now.saturating_sub(*at) < ARCHIVED_REPORT).map(|(key, _)| key)
