@@ -50,6 +50,12 @@ impl NewCopy {
         disk.check_contents(storage, &self.name)?;
         // An existing copy has shown that it works, and must be able to renew its login while it is full.
         if remote_fs::is_remote(&disk.mount_point) && disk.is_empty() {
+            if earlier.is_some() {
+                output.note(
+                    "Warning: The remote shows no copy, so all backups will be uploaded again. If you did not empty it, \
+                     repeat this command with the right login and, for an encrypted remote, the right password.",
+                );
+            }
             Box::pin(test_remote(session, &disk, output)).await?;
         }
         let old_service = earlier.as_ref().and_then(|earlier| DiskService::find(home, earlier));

@@ -103,8 +103,14 @@ impl LocalDisk {
         work: impl Future<Output = Result<T, CliError>>,
     ) -> Result<T, CliError> {
         let Some(service) = &mut self.service else { return work.await };
+        let name = &self.location.storage.name;
+        // A new mount tests the login, but that of a running storage may have lost its remote long ago.
+        if let Some(remote) = service.remote().filter(|_| service.is_listening()) {
+            let adopt = remote::adopt_command(name, &remote.address.to_string());
+            Box::pin(Login(remote).check(&adopt)).await?;
+        }
         service.start(session).await?;
-        let outage = Box::pin(await_outage(session, service.remote().cloned(), &self.location.storage.name));
+        let outage = Box::pin(await_outage(session, service.remote().cloned(), name));
         let ended = tokio::select! {
             done = work => Ok(done),
             cause = outage => Err(cause),

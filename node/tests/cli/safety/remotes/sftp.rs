@@ -49,7 +49,7 @@ fn hint(failed: &Done) -> String {
 }
 
 /// The configuration of the copy's storage.
-fn config(household: &Household) -> PathBuf {
+pub(super) fn config(household: &Household) -> PathBuf {
     let port = household.listed()["url"].as_str().unwrap().split([':', '/']).nth(4).unwrap().to_owned();
     household.fleet.path(&format!("home/copy-{port}.toml"))
 }

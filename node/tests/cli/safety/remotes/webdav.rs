@@ -4,6 +4,7 @@ use std::{
     fs,
     net::{Ipv4Addr, SocketAddr, TcpStream},
     process::{Command, Stdio},
+    time::Instant,
 };
 
 use testkit::Process;
@@ -11,14 +12,15 @@ use testkit::Process;
 use super::{
     Household,
     line::{Fault, Line},
+    sftp::config,
 };
 use crate::{
     backup::local_disk_faults::SmallDisk,
     support::{
         agent::polls,
-        fleet::{Done, nuthatch, put, run},
+        fleet::{Done, Node, nuthatch, put, run},
         host::{isolated, reserve_port, setup_ports},
-        trees::Noise,
+        trees::{Noise, files_below},
     },
 };
 
@@ -110,6 +112,40 @@ fn copy_survives_a_cut_and_restores_through_rclone() {
     assert!(server.line.has_failed());
     household.assert_restores(ADDRESS);
     assert!(!household.has_mount());
+
+    // The mount of a running storage outlives its remote.
+    let _node = Node::start(&config(&household), &["serving "]);
+    drop(server);
+    let began = Instant::now();
+    household.copy(&["run", "box"]).fails(1, "retry", &["cannot reach"]);
+    assert!(began.elapsed().as_secs() < 100, "only the watch during a round, after two minutes, has found the outage");
+}
+
+/// The encryption turns a flipped bit into a read error, which counts as damage only after two minutes.
+#[test]
+#[ignore = "needs root, FUSE and rclone"]
+fn slow_read_repairs_a_pack_that_an_encrypted_remote_cannot_decrypt() {
+    let household = Household::new();
+    let fleet = &household.fleet;
+    let password = run(isolated("rclone").args(["obscure", "secret"])).stdout;
+    let text = format!("[dav]\ntype = crypt\nremote = {}\npassword = {password}", fleet.file("far"));
+    put(&fleet.path("rclone.conf"), &text);
+    household.back_up(Noise { mebibytes: 1, seed: 1 });
+    add(&household, ADDRESS, "rclone.conf").well();
+
+    let pack = files_below(&fleet.path("far")).into_iter().max_by_key(|file| file.metadata().unwrap().len()).unwrap();
+    let mut bytes = fs::read(&pack).unwrap();
+    bytes[5000] ^= 1;
+    fs::write(&pack, bytes).unwrap();
+    household.copy(&["run", "box", "--read"]).well();
+    household.assert_restores(ADDRESS);
+
+    // With another password, the remote looks empty.
+    let password = run(isolated("rclone").args(["obscure", "mistyped"])).stdout;
+    let text = format!("[dav]\ntype = crypt\nremote = {}\npassword = {password}", fleet.file("far"));
+    put(&fleet.path("mistyped.conf"), &text);
+    let adopted = household.add(&["--adopt", "--remote", ADDRESS, "--rclone-config", &fleet.file("mistyped.conf")]);
+    assert!(adopted.stdout.contains("The remote shows no copy"), "{adopted:?}");
 }
 
 /// rclone reports the failure only when the file is closed, and goes on showing the file with its full length.
