@@ -95,7 +95,7 @@ postgresql() {
 
     # A failure keeps the previous dump, and costs no other.
     refuses "$data/old is running"
-    grep '^cannot dump /run/gone.db: ' /run/said
+    grep '^cannot dump /run/gone.db: there is no such file' /run/said
     [ "$(grep -c '^cannot dump' /run/said)" = 2 ]
     grep 'row of old' "$to/postgresql$data/old.sql"
     grep 'later row' $to/postgresql.sql
