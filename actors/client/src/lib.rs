@@ -42,6 +42,7 @@ pub use self::{
     agent::{AgentDuties, AgentSettings, agent, is_scheduled},
     backup::{
         by_policy::PolicyRun,
+        hooks::failed_dumps,
         lock::Contention,
         request::{BackupRequest, RetryPolicy},
         rewrite::{Affected, Refusal, RewritePlan, RewriteState, Rewritten},

@@ -278,7 +278,7 @@ impl Client {
         &mut self,
         configuration: &Configuration,
         job: &Job,
-        request: BackupRequest,
+        mut request: BackupRequest,
         snapshots: &mut FsSnapshots,
         finished: &mut Finished,
         progress: Arc<Progress>,
@@ -286,6 +286,9 @@ impl Client {
     ) -> Result<Outcome, Failed> {
         let env = self.env.clone();
         hooks::run_before(&env, job, &configuration.followed.layers, finished, &progress, &cancel).await?;
+        if finished.run.failed == Some(Cause::BEFORE) {
+            hooks::describe_failed_dumps(&mut request.description, &finished.details);
+        }
         if !job.values.before.is_empty() && !job.values.after.is_empty() {
             snapshots.paused_by = Some(Box::new(job.clone()));
         }

@@ -29,6 +29,24 @@ use crate::{
 /// The longest value of `NUTHATCH_SOURCES`. A longer one is left out, because it could keep a hook from starting.
 const SOURCES_BYTES_MAX: usize = 30_000;
 
+/// Begins the last part of the description of a snapshot whose run had failed dumps. Stored snapshots contain it, so it
+/// never changes. A tag would not do, because tags can change a snapshot's series.
+const FAILED_DUMPS: &str = "Failed dumps: ";
+
+/// Adds the reasons for failed dumps, one on each line of `reasons`, to a snapshot's description.
+pub(super) fn describe_failed_dumps(description: &mut String, reasons: &str) {
+    if !description.is_empty() {
+        description.push(' ');
+    }
+    description.push_str(FAILED_DUMPS);
+    description.push_str(&reasons.trim_end().replace('\n', "; "));
+}
+
+/// The reasons why dumps failed before a snapshot with this description was made, if any did.
+pub fn failed_dumps(description: &str) -> Option<&str> {
+    description.split_once(FAILED_DUMPS).map(|(_, reasons)| reasons)
+}
+
 /// Runs the `after` hooks that a dead process left pending, unless a backup is running. Returns false if any is
 /// still pending, so that only the next backup or the next start of the agent tries again.
 pub(crate) async fn run_pending(env: &Env) -> bool {

@@ -6,7 +6,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use actors_client::snapshots::{Overview, Selection};
 use control::snapshots::{Caution, Loss, SnapshotRef};
+use node_host::text::safe;
 use protocol::{ids::SnapshotId, replicated::SnapshotRecord};
+use repo::Snapshot;
 use serde_json::{Value, json};
 
 use super::{Level, Wording, purged};
@@ -115,6 +117,17 @@ impl Reporter {
     /// Shows a caution that only one command has.
     pub fn show_worded(&self, wording: Wording) {
         self.print(wording, |id| self.restore_advice(id));
+    }
+
+    /// Warns if a dump failed before this snapshot was made, because its files look as current as the others.
+    pub fn show_failed_dumps(&self, snapshot: &Snapshot) {
+        let Some(reasons) = actors_client::failed_dumps(&snapshot.manifest.description) else { return };
+        let text = format!(
+            "A dump failed before snapshot {} was made, so it has an older dump of that database, or none: {}",
+            snapshot.id.short(),
+            safe(reasons)
+        );
+        self.show_worded(Wording { kind: "failed_dump", level: Level::Warning, text, alternative: None });
     }
 
     fn print(&self, wording: Wording, advice: impl Fn(SnapshotId) -> String) {

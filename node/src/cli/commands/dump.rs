@@ -98,6 +98,7 @@ async fn dump(args: &Args, session: &ReaderSession, output: Output) -> Result<Ex
     let view = session.catalog.view(&record).await?;
     let path = args.address.path.as_deref().unwrap_or(StoredPath::new("/"));
     let snapshot = view.snapshot(record.commit.object).await.map_err(selection::unreadable)?;
+    session.cautions.show_failed_dumps(&snapshot);
     let entry = view.lookup(&snapshot, path).await?;
     let format = choose_format(args, path, &entry)?;
     if let (Some(Format::Tar), Some(target)) = (format, &args.target) {

@@ -19,7 +19,12 @@ use node_session::{
         route::RouteJson,
     },
 };
-use protocol::{job::JobName, replicated::PassedCheck, time::UnixMillis, wire::RunningRestore};
+use protocol::{
+    job::JobName,
+    replicated::{Cause, PassedCheck},
+    time::UnixMillis,
+    wire::RunningRestore,
+};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -119,6 +124,10 @@ impl RunReport {
     fn summary(&self) -> String {
         let outcome = self.failed.map_or_else(|| human::counted(self.files, "file"), |why| format!("failed: {why}"));
         let mut line = format!("{}, {outcome}", human::time(UnixMillis(self.at_ms)));
+        // Only a failed dump lets a backup go on after that.
+        if self.files > 0 && self.failed.is_some_and(|why| why.0 == Cause::BEFORE) {
+            line += &format!(", but the snapshot has {}", human::counted(self.files, "file"));
+        }
         if self.problems > 0 {
             line += &format!(", {}", human::counted(self.problems, "error"));
         }

@@ -1,34 +1,60 @@
 //! `nuthatch status`: the health of the cluster, or on a machine without an operator's keys the state of its backups.
 
-use actors_client::agent::local;
+use actors_client::{agent::local, runs::JobRuns};
 use control::health::verdict::{HomeCoverage, Knowledge, LocalVerdict};
 use node_admin::cluster;
-use node_host::human;
+use node_host::{human, text::safe};
 use node_session::{
     command,
     error::{CliError, ErrorCode, Exit},
     options::args::DataArgs,
     render::{jobs, local_status},
+    session::reader_env,
     terminal::output::Output,
 };
-use protocol::{replicated::IssueKind, time::UnixMillis};
+use protocol::{
+    replicated::{Cause, IssueKind},
+    time::UnixMillis,
+};
 use serde::Serialize;
 
 use super::{local_user, schedule_status};
 
 /// Runs `status`.
 pub async fn run(args: cluster::status::Args, output: Output) -> Result<Exit, CliError> {
+    let data = DataArgs { data_dir: std::env::var_os("NUTHATCH_DATA_DIR").map(Into::into) };
+    let has_keys = data.path().is_ok_and(|directory| directory.join(::env::client_files::KEYS).exists());
     // A script that names an operator's directory asks about the cluster, and must fail if that directory is gone.
     if args.home.home.is_none() && !args.home.path().is_ok_and(|home| home.is_dir()) {
-        let data = DataArgs { data_dir: std::env::var_os("NUTHATCH_DATA_DIR").map(Into::into) };
-        if data.path().is_ok_and(|directory| directory.join(::env::client_files::KEYS).exists()) {
+        if has_keys {
             return Box::pin(with_keys(&data, output)).await;
         }
         if let Some(agent) = data.agent() {
             return Ok(local_user::status(&agent).await?.print_as_check(output));
         }
     }
-    Box::pin(cluster::status::run(args, output)).await
+    let exit = Box::pin(cluster::status::run(args, output)).await?;
+    if has_keys {
+        // The state of the cluster does not depend on these files, so an error in opening them does not fail it.
+        let _ = Box::pin(print_failed_hooks(&data, output)).await;
+    }
+    Ok(exit)
+}
+
+/// Prints the messages of this machine's last backups that a hook has failed. The orchestrators get only a code.
+async fn print_failed_hooks(data: &DataArgs, output: Output) -> Result<(), CliError> {
+    let real = reader_env(&data.path()?).await?;
+    for (job, runs) in JobRuns::load_all(real.env()) {
+        let Some(backup) = runs.backup else { continue };
+        if matches!(backup.run.failed, Some(Cause::BEFORE | Cause::AFTER)) {
+            output.note(&format!("On this machine, a hook failed in the last backup of the job {job}:"));
+            for line in backup.details.lines() {
+                output.note_verbatim(&format!("  {}", safe(line)));
+            }
+        }
+    }
+    real.close().await;
+    Ok(())
 }
 
 /// Runs `status` for somebody who has the machine's keys.

@@ -80,6 +80,21 @@ fn a_failed_dump_fails_the_run_but_only_an_edited_hook_stops_the_backup() {
     assert!(fleet.hooks_run().ends_with(&["report stored".into(), "failed".into()]), "{stored:?}");
     let status = run(&mut fleet.client_command("a", &["schedule", "status"])).stdout;
     assert!(status.contains("hook failed") && status.contains("cannot dump the container db"), "{status}");
+    assert!(status.contains("but the snapshot has"), "{status}");
+
+    let mut on_server = nuthatch();
+    on_server.args(["status", "--home", &fleet.file("home")]).env("NUTHATCH_DATA_DIR", fleet.path("a"));
+    let on_server = run(&mut on_server);
+    assert!(on_server.stderr.contains("cannot dump the container db"), "{on_server:?}");
+
+    let listed = run(&mut fleet.client_command("a", &["snapshots"])).stdout;
+    assert!(listed.contains("dump failed"), "{listed}");
+    for read in [&["restore", "latest"][..], &["dump", "latest", "--target"]] {
+        let target = fleet.file(read[0]);
+        let caution = fleet.client("a", &[read, &[target.as_str()]].concat()).well()["cautions"][0].clone();
+        assert_eq!(caution["kind"], "failed_dump");
+        assert!(caution["message"].as_str().unwrap().contains("cannot dump the container db"), "{caution}");
+    }
 
     fleet.install_hook("dump-containers", "\"$NUTHATCH_PROGRAM\" hook run dump-containers");
     let stopped = back_up();

@@ -32,6 +32,10 @@ pub async fn warn(client: &mut Client, layers: &[Layer], reporter: &Reporter) ->
                 _ => reporter.show(&caution),
             }
         }
+        // The restore of the layer reports a manifest that cannot be read.
+        if let Ok(snapshot) = client.show(&layer.record).await {
+            reporter.show_failed_dumps(&snapshot);
+        }
     }
     Ok(reporter.larger_snapshots())
 }

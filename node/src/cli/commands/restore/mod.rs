@@ -253,6 +253,10 @@ async fn select(session: &ReaderSession, args: &Args, output: Output) -> Result<
 
     let names = read_job_names(&mut **session.catalog.reader().await?, std::slice::from_ref(&snapshot)).await;
     output.status(&format!("Snapshot {}", described(&snapshot, &names)));
+    // The restore itself reports a manifest that cannot be read.
+    if let Ok(contents) = session.catalog.reader().await?.show(&snapshot).await {
+        session.cautions.show_failed_dumps(&contents);
+    }
     Ok(snapshot)
 }
 

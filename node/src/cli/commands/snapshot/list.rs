@@ -268,6 +268,7 @@ fn row(listed: &ListedSnapshot) -> Vec<String> {
                 (manifest.original().is_some(), "rewritten"),
                 (record.is_pinned(), "pinned"),
                 (!listed.is_committed, "interrupted"),
+                (actors_client::failed_dumps(&manifest.description).is_some(), "dump failed"),
                 (stats.problems > 0, &human::counted(stats.problems, "error")),
             ]);
             (human::count(stats.files), human::bytes(stats.bytes_source), paths)
