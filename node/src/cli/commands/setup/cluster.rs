@@ -51,7 +51,7 @@ use super::{
 
 const TOKEN_LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
 /// The time that a service may take to start, and the pause between two checks.
-pub const START_TIMEOUT: Duration = Duration::from_secs(30);
+pub const START_TIMEOUT: Duration = Duration::from_secs(60);
 pub const START_PAUSE: Duration = Duration::from_millis(100);
 
 /// The result of a setup.
