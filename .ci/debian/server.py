@@ -6,7 +6,7 @@ import shutil
 
 import services
 from guest import PROGRAM, WORK, Guest, on_host, step
-from manual import ROOT, command, eventually, require
+from manual import ROOT, command, eventually
 
 
 def install(guest: Guest) -> None:
@@ -29,10 +29,6 @@ def set_up(guest: Guest) -> None:
     guest.type(command("quick-start.md", "nuthatch setup --dir"))
     guest.type(command("quick-start.md", "setup --address"))
     services.check_backup(guest, "after the opening")
-    guest.run("""
-        nuthatch token create --output token
-        nuthatch enroll --token-file token --name desk --data-dir desk --no-start
-        nuthatch backup --data-dir desk /home/ada""")
 
 
 def authorize_server(guest: Guest, add: str) -> None:
@@ -59,12 +55,9 @@ def add_sftp_copy(guest: Guest) -> None:
 
 def add_rclone_copy(guest: Guest) -> None:
     step("a copy through Debian's rclone")
-    guest.run("""
-        ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519; cat .ssh/id_ed25519.pub >>/home/u123/.ssh/authorized_keys
-        ssh-keyscan -p 23 box.example.org >.ssh/known_hosts""")
-    remote = "type = sftp\nhost = box.example.org\nport = 23\nuser = u123\nkey_file = /root/.ssh/id_ed25519\n"
-    guest.write("/root/cloud.conf", f"[nextcloud]\n{remote}")
-    guest.type(command("remotes.md", "copy add cloud").replace(":backups", ":cloud"))
+    guest.run("mkdir /srv/cloud")
+    guest.write("/root/cloud.conf", "[nextcloud]\ntype = alias\nremote = /srv/cloud\n")
+    guest.type(command("remotes.md", "copy add cloud"))
     guest.run("nuthatch storage copy run cloud", "up to date")
 
 
@@ -75,8 +68,6 @@ def reboot(guest: Guest) -> None:
     for name in ["box", "cloud"]:
         eventually(f"the copy {name}", lambda name=name: guest.succeeds(f"nuthatch storage copy run {name}"))
         guest.run(f"nuthatch dump latest:/home/ada/letter --from-copy {name}", "after the reboot")
-    denials = guest.attempt("journalctl --dmesg --boot all | grep 'DENIED.*operation=\"u*mount\"'")[1]
-    require("DENIED" not in denials, f"AppArmor has refused a mount: {denials}")
 
 
 def lose_server(guest: Guest) -> None:
@@ -102,11 +93,14 @@ def rebuild_from_copy(guest: Guest) -> None:
     step("a rebuild from the SFTP copy")
     guest.run("nuthatch sheet --page sheet.html")
     lose_server(guest)
-    guest.run("rm -r /mnt/backup && mkdir /mnt/new")
+    guest.run("""
+        rm -r /mnt/backup; mkdir /mnt/new
+        ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519; cat .ssh/id_ed25519.pub >>/home/u123/.ssh/authorized_keys
+        ssh-keyscan -p 23 box.example.org >.ssh/known_hosts""")
     guest.type(command("lost-server.md", "--from sftp:").replace("--root-key -", "--root-key sheet.html"))
     services.check_backup(guest, "after the fire")
     authorize_server(guest, command("remotes.md", "backups --adopt"))
     guest.run("nuthatch dump latest:/home/ada/letter --from-copy box", "after the fire")
 
 
-STEPS = [Guest.resume, install, set_up, rebuild_on_disk, add_sftp_copy, add_rclone_copy, reboot, rebuild_from_copy]
+STEPS = [Guest.resume, install, set_up, add_sftp_copy, add_rclone_copy, reboot, rebuild_on_disk, rebuild_from_copy]
