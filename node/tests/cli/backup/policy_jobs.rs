@@ -69,7 +69,7 @@ fn jobs_are_set_explained_exported_and_removed() {
 
     let before = policy(&fleet, "list").well();
     for (line, exit, code, cause) in [
-        ("set client:a --job DB nice=1", 2, "usage", "lower-case"),
+        ("set client:a --job d.b nice=1", 2, "usage", "lower-case"),
         ("set client:a --job db --path /a largest_file=1GB", 2, "usage", "apply to all jobs"),
         ("set client:a --job db quota=1GB", 1, "invalid", "cannot be set for a job"),
         ("set client:a --job db exclude+=./a", 1, "invalid", "job db: exclude cannot be"),

@@ -75,7 +75,7 @@ fn recovery_by_kit_locks_out_the_stolen_machine() {
     recover(&fleet, "new", &kit, &["--to", &back, "--overwrite", "if-changed", "--yes"]).well();
     fleet.assert_restored("source", "back");
     let trail = fleet.operator(&["audit"]).well().to_string();
-    assert_eq!(trail.matches("new keys").count(), 1, "{trail}");
+    assert_eq!(trail.matches(r#""act":"new keys""#).count(), 1, "{trail}");
 }
 
 #[test]

@@ -30,7 +30,7 @@ pub fn replace(fleet: &Fleet, machine: &str, token: &str, keys: &str, more: &[&s
 }
 
 fn replacements(fleet: &Fleet) -> usize {
-    fleet.operator(&["audit"]).well().to_string().matches("new keys").count()
+    fleet.operator(&["audit"]).well().to_string().matches(r#""act":"new keys""#).count()
 }
 
 pub fn escrow(fleet: &Fleet, args: &[&str]) -> Value {
