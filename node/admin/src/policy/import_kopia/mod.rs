@@ -37,7 +37,8 @@ use super::directory::file_of;
 Example:
   kopia policy export --to-file kopia.json
   kopia snapshot list --all --json > snapshots.json
-  nuthatch policy import-kopia kopia.json --snapshots snapshots.json --output policies
+  nuthatch policy import-kopia kopia.json --snapshots snapshots.json \\
+      --output policies
   nuthatch policy apply policies --dry-run"))]
 pub struct Args {
     /// Kopia's policies, in JSON.
