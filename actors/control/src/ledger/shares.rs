@@ -32,7 +32,7 @@ impl Shares {
     }
 }
 
-/// What the audit trail says about an offer. A share that only moves on to a later snapshot is no news.
+/// The audit entry for an offer. A share that only moves on to a later snapshot gets none.
 fn access_change(guest: &PublicKey, before: Option<&Share>, after: Option<&Share>) -> Option<AccessChange> {
     let id = *guest.0.first_chunk()?;
     let Some(share) = after else { return Some(AccessChange::ShareEnded(id)) };

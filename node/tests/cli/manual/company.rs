@@ -32,7 +32,7 @@ prod$ echo tuesday > shop/orders && nuthatch backup /srv/shop
 staging$ nuthatch dump latest:/srv/shop/orders --share-file shop.share
 tuesday";
 
-/// What the page only describes.
+/// The steps that the page only describes.
 const AFTERWARDS: &str = "\
 staging$ ! nuthatch dump latest:/srv/shop/orders --share-file shop.share
 you$ nuthatch client revoke desk --yes && sleep 1

@@ -33,7 +33,8 @@ pub async fn ask(args: &mut Args, data: &Path, output: Output) -> Result<Option<
     if has_secret || args.to.is_some() || args.yes || args.new_kit || !input::can_ask(output) {
         return Ok(None);
     }
-    let (mut is_enrolled, mut is_unfinished) = (false, false);
+    let mut is_enrolled = false;
+    let mut is_unfinished = false;
     if data.is_dir() {
         let real = client_env(data).await?;
         if let Ok((profile, ..)) = Profile::enrolled(&*real.env().disk) {
