@@ -1,54 +1,23 @@
-//! The backup job, a pipeline of actors.
+//! A backup: walks the sources, and turns their files into encrypted chunks, packs and trees.
 //!
-//! `reader` drives the walk (`scan`) and fills batches. One `encrypt_worker` for each core compresses and encrypts
-//! them. `writer` orders them, builds packs and trees (`assembly`), and passes objects to the `upload` actors. All run
-//! under `supervisor` for one lease; a `checkpoint` carries the walk and its open file to the next.
+//! `scan` walks the `sources` under the exclusion `rules`, and compares them with the `parents`, which are the earlier
+//! snapshots that the backup builds on. The actors of `pipeline` encrypt and upload what it reads, and `assembly` makes
+//! packs and trees of it. `fs_snapshot` and `import` supply other files than the live ones.
 //!
-//! A part is the work of one lease, which may be committed as a partial snapshot. Parents are the earlier snapshots
-//! that a backup builds on.
-//!
-//! Invariant: every batch and pack in flight holds memory credit, acquired before its data is read and released after
-//! the upload. Nothing else bounds the mailboxes.
+//! A part is the work of one lease, which may be committed as a partial snapshot. `resume` carries the walk and its
+//! open file to the next.
 
-mod adopt_packs;
 mod assembly;
-mod baseline;
-mod batch;
-mod built_in;
-mod checkpoint;
-mod encrypt_worker;
-mod file_type;
 mod fs_snapshot;
 mod import;
-mod journal;
-mod known_chunks;
-mod matcher;
-mod memory;
-mod newly_excluded;
-mod parent;
-mod pending_objects;
-mod plan;
-mod protected;
-mod reach;
-mod read_ahead;
-mod reader;
-mod review;
-mod rule_files;
-mod rule_record;
-pub(crate) mod rule_replay;
+mod parents;
+mod pipeline;
+mod resume;
 mod rules;
 mod scan;
-pub(crate) mod segments;
 mod shortfall;
-mod size_estimate;
 mod sources;
-mod stream;
-mod supervisor;
-mod tool_data;
 mod uplink;
-mod upload;
-mod worker_pool;
-mod writer;
 
 use std::{collections::BTreeSet, fmt, sync::Arc};
 
@@ -66,39 +35,47 @@ use ractor::{Actor, ActorCell};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
+pub(crate) use self::{assembly::segments, rules::rule_replay};
 use self::{
     assembly::{Assembly, AssemblyArguments},
-    baseline::Baseline,
-    known_chunks::KnownChunks,
-    memory::Memory,
-    newly_excluded::Predecessor,
-    plan::Plan,
-    reader::{Part, ReaderArguments},
-    scan::{Disks, Scanner, ScannerArguments, Volumes},
-    supervisor::{Root, RootArguments},
-    writer::WriterArguments,
+    parents::{baseline::Baseline, known_chunks::KnownChunks, newly_excluded::Predecessor},
+    pipeline::{
+        memory::Memory,
+        reader::{Part, ReaderArguments},
+        supervisor::{Root, RootArguments},
+        writer::WriterArguments,
+    },
+    resume::{adopt_packs, checkpoint},
+    scan::{Disks, ParentChunks, Scanner, ScannerArguments, Volumes},
+    sources::plan::Plan,
 };
 pub use self::{
-    built_in::{BuiltIn, Skeleton},
-    checkpoint::Checkpoint,
     fs_snapshot::{SnapshotFiles, SnapshotPlan},
     import::{EntrySource, ImportEntry, ImportKind, ImportMetadata, ImportOrigin},
-    journal::{Journal, NoJournal, StoredPack},
-    protected::ProtectedDirs,
-    rule_files::from_kopia_pattern,
-    rules::Rules,
+    resume::{
+        checkpoint::Checkpoint,
+        journal::{Journal, NoJournal, StoredPack},
+    },
+    rules::{
+        Rules,
+        built_in::{BuiltIn, Skeleton},
+        protected::ProtectedDirs,
+        rule_files::from_kopia_pattern,
+        tool_data::is_unnamed_snapshot,
+    },
     scan::{DryRunEntry, DryRunListener, DryRunOutcome, dry_run},
     shortfall::Shortfall,
-    size_estimate::{PausedCount, count},
-    stream::Stream,
-    tool_data::is_unnamed_snapshot,
+    sources::{
+        size_estimate::{PausedCount, count},
+        stream::Stream,
+    },
     uplink::{Transfer, UploadMeter},
 };
 use crate::{
     chunker::Cutter,
     context::Context,
     error::{Kind, RepoError},
-    index::{Index, Segments, Suspects},
+    index::{Index, Segments},
     problems::Problems,
     progress::Progress,
     view::trees::TreeReader,
@@ -125,7 +102,8 @@ pub struct BackupJob {
     pub program: String,
     /// The start time of the backup.
     pub started: UnixMillis,
-    /// The most memory for data in flight. The job uses less on a small machine, and at least `limits::MEMORY_BYTES_MIN`.
+    /// The most memory for data in flight. The backup uses less on a small machine, and at least
+    /// `limits::MEMORY_BYTES_MIN`.
     pub memory_bytes: usize,
     /// Objects uploaded at the same time, or `None` to find the best number. A slow link gets fewer.
     pub uploads: Option<usize>,
@@ -133,12 +111,12 @@ pub struct BackupJob {
     pub left: Vec<StoredPack>,
     /// Records the packs uploaded under this lease.
     pub journal: Arc<dyn Journal>,
-    /// Pauses the walk and commits the data read so far as a part. The job triggers it itself when its commit is nearly
-    /// full.
+    /// Suspends the walk and commits the data read so far as a part. The backup triggers it itself when its commit is
+    /// nearly full.
     pub wind_up: CancellationToken,
-    /// The number of file bytes read after which `wind_up` is triggered.
+    /// The number of file bytes read after which the part ends.
     pub part_bytes: u64,
-    /// Ends the job without a commit.
+    /// Ends the backup without a commit.
     pub cancel: CancellationToken,
 }
 
@@ -149,7 +127,7 @@ impl fmt::Debug for BackupJob {
     }
 }
 
-/// The result of a backup. It becomes a snapshot only when `facts` is committed to the ledger.
+/// The result of a backup. It becomes a snapshot only when its commit is added to the ledger.
 #[derive(Debug, Clone)]
 pub struct Outcome {
     /// The commit to propose to the orchestrators.
@@ -182,15 +160,15 @@ impl Drop for KillOnDrop {
 #[env::boxed]
 pub async fn backup(
     context: Context,
-    job: BackupJob,
+    run: BackupJob,
     checkpoint: &mut Option<Checkpoint>,
     progress: Arc<Progress>,
 ) -> Result<Outcome, RepoError> {
-    let cancel = job.cancel.clone();
+    let cancel = run.cancel.clone();
     let result = tokio::select! {
         biased;
         () = cancel.cancelled() => Err(RepoError::cancelled()),
-        result = Box::pin(run(context, job, checkpoint, progress)) => result,
+        result = Box::pin(run_part(context, run, checkpoint, progress)) => result,
     };
     if matches!(&result, Err(error) if error.kind == Kind::Poisoned) {
         // The checkpoint's trees refer to lost data, so the next lease must start the walk again.
@@ -201,140 +179,144 @@ pub async fn backup(
 
 /// Runs one part: loads the parents, adopts the packs of interrupted leases, starts or resumes the walk, and waits for
 /// the actors. It then leaves the state for the next lease in `checkpoint`.
-async fn run(
+async fn run_part(
     context: Context,
-    job: BackupJob,
+    run: BackupJob,
     checkpoint: &mut Option<Checkpoint>,
     progress: Arc<Progress>,
 ) -> Result<Outcome, RepoError> {
-    check_job(&context, &job, checkpoint.is_some(), &progress).await?;
-    let index = Arc::new(Index::new(context.clone(), Segments::of_view(&job.lease.view)));
-    let baseline = Baseline::load(&context, &job, &index, checkpoint.as_ref().and_then(Checkpoint::commit)).await?;
+    check_job(&context, &run, checkpoint.is_some(), &progress).await?;
+    let index = Arc::new(Index::new(context.clone(), Segments::of_view(&run.lease.view)));
+    let baseline = Baseline::load(&context, &run, &index, checkpoint.as_ref().and_then(Checkpoint::commit)).await?;
     progress.expect_as_before(baseline.bytes);
 
-    let needed = checkpoint.as_ref().map_or(&[][..], |checkpoint| checkpoint.left(&job.lease));
-    let recovered = adopt_packs::recover(&context, &job, needed, &index).await?;
-    if recovered.segments.len() >= limits::SEGMENTS_WIND_UP {
+    let required_packs = checkpoint.as_ref().map_or(&[][..], |checkpoint| checkpoint.left(&run.lease));
+    let adopted = adopt_packs::recover(&context, &run, required_packs, &index).await?;
+    if adopted.segments.len() >= limits::SEGMENTS_WIND_UP {
         // The commit is full already.
-        job.wind_up.cancel();
+        run.wind_up.cancel();
     }
 
-    let known = Arc::new(KnownChunks::default());
+    let known_chunks = Arc::new(KnownChunks::default());
     let known_trees = Arc::new(KnownChunks::default());
     let assembly_arguments = AssemblyArguments {
         keys: context.keys.clone(),
         cache: context.cache.clone(),
         known_trees: known_trees.clone(),
-        left_trees: recovered.trees.clone(),
+        left_trees: adopted.trees.clone(),
     };
 
-    let trees = TreeReader::new(context.clone(), index.clone());
+    let tree_reader = TreeReader::new(context.clone(), index.clone());
     let suspects = baseline.suspects;
     let parent_commit = baseline.newest;
-    let predecessor = Predecessor::new(baseline.predecessor, &job.rules);
+    let predecessor = Predecessor::new(baseline.predecessor, &run.rules);
     let cloud_counts = baseline.cloud_counts;
-    let warnings = progress.clone();
+    let warning_progress = progress.clone();
     let is_resumed = checkpoint.is_some();
-    let damaged = context.damaged.clone();
-    let damaged_at_start: BTreeSet<ObjectName> = damaged.keys().into_iter().map(|key| key.name).collect();
-    let lease = job.lease.clone();
-    let last_complete = lease.parent_complete.or(lease.parent).map(|parent| parent.object.lease);
-    let job = Arc::new(job);
+    let damaged_objects = context.damaged.clone();
+    let damaged_at_start: BTreeSet<ObjectName> = damaged_objects.keys().into_iter().map(|key| key.name).collect();
+    let lease = run.lease.clone();
+    let last_complete_lease = lease.parent_complete.or(lease.parent).map(|parent| parent.object.lease);
+    let run = Arc::new(run);
 
+    let parent_chunks = ParentChunks { suspects: suspects.clone(), known: known_chunks.clone() };
     if let Some(checkpoint) = checkpoint {
-        checkpoint.reliance().check(&context, &index, &trees, &lease).await?;
-        let parents = checkpoint::along(&trees, baseline.roots, &checkpoint.assembly.path()).await?;
-        checkpoint.resume(&job, parents, (suspects.clone(), known.clone()), assembly_arguments);
+        // Data that the earlier parts rely on may have been lost between the leases.
+        checkpoint.reliance().check(&context, &index, &tree_reader, &lease).await?;
+        let parent_versions = checkpoint::along(&tree_reader, baseline.roots, &checkpoint.assembly.path()).await?;
+        checkpoint.resume(&run, parent_versions, parent_chunks, assembly_arguments);
     } else {
         let from_parents = (baseline.roots, baseline.oldest_at, baseline.volumes, baseline.disks);
-        let chunks = (suspects.clone(), known.clone());
-        let mut first = first_checkpoint(&context, &job, from_parents, chunks, assembly_arguments, &progress).await?;
-        first.assembly.continue_count(baseline.encrypted_files);
-        *checkpoint = Some(first);
+        let mut initial_checkpoint =
+            first_checkpoint(&context, &run, from_parents, parent_chunks, assembly_arguments, &progress).await?;
+        initial_checkpoint.assembly.continue_count(baseline.encrypted_files);
+        *checkpoint = Some(initial_checkpoint);
     }
-    let start = checkpoint.take().ok_or_else(|| RepoError::internal("the state of the directory walk is missing"))?;
-    let Checkpoint { scanner, assembly, memory, unstored, .. } = start;
+    let start_state =
+        checkpoint.take().ok_or_else(|| RepoError::internal("the state of the directory walk is missing"))?;
+    let Checkpoint { scanner, assembly, memory, unstored: unstored_objects, .. } = start_state;
 
-    let part = Part { bytes: job.part_bytes, wind_up: job.wind_up.clone() };
-    let (report, result) = oneshot::channel();
+    let part_limits = Part { bytes: run.part_bytes, wind_up: run.wind_up.clone() };
+    let (result_sender, result) = oneshot::channel();
     let writer_context = context.clone();
     let writer_index = index.clone();
-    let next = scanner.next_batch();
+    let first_batch_number = scanner.next_batch();
     let credit = memory.credit.clone();
     let reader_memory = memory.clone();
     let arguments = RootArguments {
-        writer: Box::new(move |root| WriterArguments {
+        writer: Box::new(move |supervisor| WriterArguments {
             context: writer_context,
-            job,
+            job: run,
             index: writer_index,
             credit,
             assembly,
-            next,
-            unstored,
-            recovered,
+            next: first_batch_number,
+            unstored: unstored_objects,
+            recovered: adopted,
             parent: parent_commit,
             predecessor,
             progress,
-            root,
+            root: supervisor,
         }),
-        reader: Box::new(move |root, writer| ReaderArguments {
-            trees,
+        reader: Box::new(move |supervisor, writer| ReaderArguments {
+            trees: tree_reader,
             suspects,
             context,
             scanner,
             index,
-            known,
+            known: known_chunks,
             known_trees,
-            last_complete,
+            last_complete: last_complete_lease,
             memory: reader_memory,
-            part,
+            part: part_limits,
             writer,
-            root,
+            root: supervisor,
         }),
-        result: report,
+        result: result_sender,
     };
 
-    let (root, _) = Actor::spawn(None, Root, arguments)
+    let (supervisor, _) = Actor::spawn(None, Root, arguments)
         .await
         .map_err(|error| RepoError::internal(format!("the backup could not start: {error}")))?;
-    let _guard = KillOnDrop(root.get_cell());
+    let _guard = KillOnDrop(supervisor.get_cell());
     let no_result = |_| Err(RepoError::internal("the backup ended without a result"));
-    let (scanner, ended) = result.await.unwrap_or_else(no_result)?;
+    let (scanner, part_result) = result.await.unwrap_or_else(no_result)?;
 
-    let result = ended.result.clone();
-    if result.is_ok() && is_resumed && damaged.keys().iter().any(|key| !damaged_at_start.contains(&key.name)) {
+    let result = part_result.result.clone();
+    let has_new_damage = || damaged_objects.keys().iter().any(|key| !damaged_at_start.contains(&key.name));
+    if result.is_ok() && is_resumed && has_new_damage() {
         // Damage was found after the dependencies of earlier leases were checked, and may affect them.
         return Err(checkpoint::lost());
     }
-    if let (Some(before), Ok(outcome)) = (cloud_counts, &result) {
-        before.warn_of_dropped_files(outcome, &warnings);
+    if let (Some(previous_counts), Ok(outcome)) = (cloud_counts, &result) {
+        previous_counts.warn_of_dropped_files(outcome, &warning_progress);
     }
-    *checkpoint = Some(Checkpoint::new(scanner, ended, memory, &lease, damaged_at_start));
+    *checkpoint = Some(Checkpoint::new(scanner, part_result, memory, &lease, damaged_at_start));
     result
 }
 
 /// Creates the initial checkpoint.
 async fn first_checkpoint(
     context: &Context,
-    job: &Arc<BackupJob>,
-    (parents, previous_at, volumes, mut disks): (Vec<Directory>, Option<UnixMillis>, Vec<Blob>, Disks),
-    (suspects, known): (Arc<Suspects>, Arc<KnownChunks>),
+    run: &Arc<BackupJob>,
+    (parent_roots, oldest_parent_time, volumes, mut disks): (Vec<Directory>, Option<UnixMillis>, Vec<Blob>, Disks),
+    parent_chunks: ParentChunks,
     assembly_arguments: AssemblyArguments,
     progress: &Arc<Progress>,
 ) -> Result<Checkpoint, RepoError> {
-    let plan = match job.stream {
+    let source_tree = match run.stream {
         Some(_) => Plan::default(),
-        None => Plan::new(&job.sources)?,
+        None => Plan::new(&run.sources)?,
     };
     let keys = context.keys.clone();
-    disks.linked = job.rules.aliases.iter().map(|(target, _)| target.clone()).collect();
-    let memory = Memory::new(context.memory_budget(job.memory_bytes), context.host.memory_bytes());
+    disks.linked = run.rules.aliases.iter().map(|(target, _)| target.clone()).collect();
+    let memory = Memory::new(context.memory_budget(run.memory_bytes), context.host.memory_bytes());
 
     let files = context.files.clone();
-    let rules = job.rules.clone();
+    let rules = run.rules.clone();
     let walk_progress = progress.clone();
-    let walked_sources = if job.stream.is_some() { Vec::new() } else { job.sources.clone() };
-    let (matcher, protected) =
+    let walked_sources = if run.stream.is_some() { Vec::new() } else { run.sources.clone() };
+    let (matcher, protected_dirs) =
         context.run(move || sources::prepare(&*files, &walked_sources, &rules, &walk_progress)).await?;
 
     let scanner_arguments = ScannerArguments {
@@ -345,20 +327,19 @@ async fn first_checkpoint(
         keys,
         buffers: memory.buffers.clone(),
         progress: progress.clone(),
-        plan,
+        plan: source_tree,
         matcher,
-        protected,
-        parents,
-        previous_at,
+        protected: protected_dirs,
+        parents: parent_roots,
+        previous_at: oldest_parent_time,
         volumes: Volumes::new(volumes),
         disks,
-        suspects,
-        known,
-        wind_up: job.wind_up.clone(),
+        parent_chunks,
+        wind_up: run.wind_up.clone(),
     };
 
-    let stream = job.stream.clone();
-    let sources = job.sources.clone();
+    let stream = run.stream.clone();
+    let sources = run.sources.clone();
     // Creating the scanner lists a directory, which blocks.
     let scanner = context
         .run(move || {
@@ -377,18 +358,19 @@ async fn first_checkpoint(
 /// Rejects a mismatched lease or unusable sources.
 async fn check_job(
     context: &Context,
-    job: &BackupJob,
+    run: &BackupJob,
     is_resumed: bool,
     progress: &Arc<Progress>,
 ) -> Result<(), RepoError> {
-    if job.lease.repository != context.keys.repository || job.lease.domain != context.keys.domain.id {
+    if run.lease.repository != context.keys.repository || run.lease.domain != context.keys.domain.id {
         return Err(RepoError::invalid("the lease is for another repository or domain"));
     }
-    if job.stream.is_some() || is_resumed {
+    // A stream has no sources on disk, and the first part has checked those of a resumed backup.
+    if run.stream.is_some() || is_resumed {
         return Ok(());
     }
     let files = context.files.clone();
-    let job = job.clone();
+    let run = run.clone();
     let progress = progress.clone();
-    context.run(move || sources::check(&*files, &job.sources, &job.rules, &progress)).await
+    context.run(move || sources::check(&*files, &run.sources, &run.rules, &progress)).await
 }

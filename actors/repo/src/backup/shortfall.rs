@@ -17,10 +17,10 @@ pub struct Shortfall {
 }
 
 impl Shortfall {
-    pub(super) fn add(&mut self, more: Self) {
-        self.lapsed += more.lapsed;
-        self.kept_files += more.kept_files;
-        self.unnamed_files += more.unnamed_files;
+    pub(super) fn add(&mut self, other: Self) {
+        self.lapsed += other.lapsed;
+        self.kept_files += other.kept_files;
+        self.unnamed_files += other.unnamed_files;
     }
 }
 

@@ -12,6 +12,7 @@ impl Assembly {
             return Err(RepoError::internal("a directory was not closed"));
         }
 
+        // The walk may continue after this commit, so the open directories and the totals are restored below.
         let open_directories = self.directories.clone();
         let stats_before = self.stats;
         while self.directories.len() > 1 {
@@ -19,7 +20,7 @@ impl Assembly {
         }
         let root = self.directories.pop().ok_or_else(|| RepoError::internal("there is no root directory"))?;
         let root = self.close(root)?;
-        let held = self.hold()?;
+        let unfinished_files_node = self.hold()?;
         self.close_pack(false);
         self.close_pack(true);
 
@@ -28,14 +29,14 @@ impl Assembly {
         self.stats = Stats { chunks_new: stats.chunks_new, bytes_new: stats.bytes_new, ..stats_before };
 
         let problems = self.problems.clone();
-        let ready = std::mem::take(&mut self.ready);
+        let last_packs = std::mem::take(&mut self.ready);
         let volumes = std::mem::take(&mut self.volumes);
         let owners = self.owners.clone();
         let coverage = self.coverage.clone();
         let not_stored = self.not_stored;
         let shortfall = self.shortfall;
-        let complete = self.complete;
-        let encrypted_files = self.encrypted_files + if complete { 0 } else { self.encrypted_at_pause };
+        let is_complete = self.complete;
+        let encrypted_files = self.encrypted_files + if is_complete { 0 } else { self.encrypted_at_pause };
         Ok(Assembled {
             encrypted_files,
             root,
@@ -44,11 +45,11 @@ impl Assembly {
             volumes,
             coverage,
             owners,
-            held,
+            held: unfinished_files_node,
             problems,
             shortfall,
-            complete,
-            ready,
+            complete: is_complete,
+            ready: last_packs,
         })
     }
 
@@ -58,11 +59,11 @@ impl Assembly {
             return Ok(None);
         }
         self.hold_imported()?;
-        let needs = Needs::of(self.file.waiting().chain(self.imported.held.waiting()));
-        if needs == Needs::default() {
+        let references = Needs::of(self.file.waiting().chain(self.imported.held.waiting()));
+        if references == Needs::default() {
             return Ok(None);
         }
-        self.node(Node::held(needs)).map(|node| Some(node.id))
+        self.node(Node::held(references)).map(|node| Some(node.id))
     }
 
     /// Closes the packs that still fill, to be stored under the next lease.
@@ -79,26 +80,26 @@ impl Assembly {
 
     /// The references of the unfinished trees, from which all data so far is reachable.
     pub fn needs(&self) -> Needs {
-        let mut needs = Needs::default();
-        for open in self.directories.iter().map(|directory| directory.nodes.needs()) {
-            needs.nodes.extend_from_slice(&open.nodes);
-            needs.chunks.extend_from_slice(&open.chunks);
+        let mut references = Needs::default();
+        for directory_references in self.directories.iter().map(|directory| directory.nodes.needs()) {
+            references.nodes.extend_from_slice(&directory_references.nodes);
+            references.chunks.extend_from_slice(&directory_references.chunks);
         }
-        let nodes = self.directories.iter().flat_map(|directory| directory.content.waiting());
-        for (reference, is_node) in nodes.chain(self.file.waiting()).chain(self.imported.references()) {
-            if is_node { &mut needs.nodes } else { &mut needs.chunks }.push(reference.id);
+        let directory_nodes = self.directories.iter().flat_map(|directory| directory.content.waiting());
+        for (reference, is_node) in directory_nodes.chain(self.file.waiting()).chain(self.imported.references()) {
+            if is_node { &mut references.nodes } else { &mut references.chunks }.push(reference.id);
         }
-        needs
+        references
     }
 
-    /// Resumes under a new lease. `unstored` holds the objects that the previous one did not upload.
-    pub fn resume(&mut self, arguments: AssemblyArguments, unstored: &[Ready]) {
+    /// Resumes under a new lease. `unstored_objects` holds the objects that the previous one did not upload.
+    pub fn resume(&mut self, arguments: AssemblyArguments, unstored_objects: &[Ready]) {
         self.arguments = arguments;
         self.complete = true;
         // Uploaded chunks are now found through the index.
         self.pending.clear();
-        for ready in unstored {
-            if let ReadyKind::Pack { rows, .. } = &ready.kind {
+        for object in unstored_objects {
+            if let ReadyKind::Pack { rows, .. } = &object.kind {
                 self.pending.extend(rows.iter().map(|row| row.id));
             }
         }

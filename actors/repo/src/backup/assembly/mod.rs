@@ -6,6 +6,8 @@
 
 mod imported;
 mod lease_change;
+pub(super) mod pending_objects;
+pub(crate) mod segments;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -33,20 +35,16 @@ use protocol::{
     replicated::Coverage,
 };
 
-use self::imported::ImportedContents;
-use crate::{
-    backup::{
-        batch::{EncryptedBatch, EncryptedChunk, Item},
-        known_chunks::KnownChunks,
-        pending_objects::{OpenPack, Ready, ReadyKind},
-        shortfall::Shortfall,
-    },
-    buffers::Buffers,
-    encrypt::ChunkEncryptor,
-    error::RepoError,
-    keys::Keys,
-    problems::Problems,
+use self::{
+    imported::ImportedContents,
+    pending_objects::{OpenPack, Ready, ReadyKind},
 };
+use super::{
+    parents::known_chunks::KnownChunks,
+    pipeline::batch::{EncryptedBatch, EncryptedChunk, Item},
+    shortfall::Shortfall,
+};
+use crate::{buffers::Buffers, encrypt::ChunkEncryptor, error::RepoError, keys::Keys, problems::Problems};
 
 pub struct AssemblyArguments {
     pub keys: Arc<Keys>,
@@ -96,8 +94,8 @@ impl Owners {
     fn add(&mut self, entry: &Entry) {
         self.know(true, entry.attributes.uid);
         self.know(false, entry.attributes.gid);
-        for list in entry.xattrs.iter().filter(|xattr| is_access_list(xattr)) {
-            for (is_user, id) in named(&mut list.value.0.clone()) {
+        for acl in entry.xattrs.iter().filter(|xattr| is_access_list(xattr)) {
+            for (is_user, id) in named(&mut acl.value.0.clone()) {
                 self.know(is_user, u32::from_le_bytes(*id));
             }
         }
@@ -105,9 +103,9 @@ impl Owners {
 
     /// Records the id of a user or group, unless that set is full.
     fn know(&mut self, is_user: bool, id: u32) {
-        let known = if is_user { &mut self.users } else { &mut self.groups };
-        if known.len() < limits::OWNERS_MAX {
-            known.insert(id);
+        let ids = if is_user { &mut self.users } else { &mut self.groups };
+        if ids.len() < limits::OWNERS_MAX {
+            ids.insert(id);
         }
     }
 }
@@ -123,7 +121,7 @@ pub struct Assembly {
     is_encrypted: Option<bool>,
     /// The files of the closed directories that count as encrypted, with those of an interrupted backup.
     encrypted_files: u64,
-    /// The same for the directories that were open at the last pause.
+    /// The same for the directories that were open at the end of the last part.
     encrypted_at_pause: u64,
     links: BTreeMap<(u32, u64), Linked>,
     imported: ImportedContents,
@@ -133,7 +131,7 @@ pub struct Assembly {
     coverage: Coverage,
     data: OpenPack,
     trees: OpenPack,
-    /// Chunks of this job whose index segment is not written yet.
+    /// Chunks of this backup whose index segment is not written yet.
     pending: BTreeSet<ChunkId>,
     ready: Vec<Ready>,
     stats: Stats,
@@ -162,13 +160,13 @@ struct Linked {
 impl Assembly {
     pub fn new(
         arguments: AssemblyArguments,
-        sealed_buffers: Arc<Buffers>,
+        ciphertext_buffers: Arc<Buffers>,
         pack_bytes: usize,
     ) -> Result<Self, RepoError> {
         Ok(Self {
             encryptor: ChunkEncryptor::new(arguments.keys.domain.codec)?,
             arguments,
-            sealed_buffers,
+            sealed_buffers: ciphertext_buffers,
             directories: vec![Directory::default()],
             file: ListBuilder::default(),
             is_encrypted: None,
@@ -193,8 +191,9 @@ impl Assembly {
 
     /// Adds the next batch in sequence, and returns the objects that it completed.
     pub fn absorb(&mut self, batch: EncryptedBatch) -> Result<Vec<Ready>, RepoError> {
-        let EncryptedBatch { sealed, chunks, items, items_len, problems, mut credit, .. } = batch;
+        let EncryptedBatch { sealed: ciphertext, chunks, items, items_len, problems, mut credit, .. } = batch;
         self.problems.merge(problems);
+        // The credit for the items follows them into the pack of trees, and the rest goes to the pack of file data.
         if let Some(credit) = credit.split(items_len.min(credit.num_permits())) {
             self.trees.take_credit(credit);
         }
@@ -204,12 +203,12 @@ impl Assembly {
             match item {
                 Item::Chunk => {
                     let chunk = chunks.next().ok_or_else(|| RepoError::internal("a batch is missing a chunk"))?;
-                    self.chunk(chunk, &sealed)?;
+                    self.chunk(chunk, &ciphertext)?;
                 }
                 item => self.item(item)?,
             }
         }
-        self.sealed_buffers.give(sealed);
+        self.sealed_buffers.give(ciphertext);
         self.data.trim_credit();
         self.trees.trim_credit();
         Ok(std::mem::take(&mut self.ready))
@@ -236,14 +235,15 @@ impl Assembly {
                     directory.entry.more.set(Omissions::TAG, &omissions);
                 }
             }
-            Item::CloudOnly(count) => {
+            Item::CloudOnly(entry_count) => {
                 if let Some(directory) = self.directories.last_mut() {
-                    directory.entry.set_cloud_only(count);
+                    directory.entry.set_cloud_only(entry_count);
                 }
             }
-            Item::Displaced(count) => {
-                self.encrypted_files +=
-                    self.directories.last().map_or(0, |directory| directory.encrypted_files).min(count);
+            Item::Displaced(entry_count) => {
+                // A file that looks encrypted counts only as far as the directory has lost or changed previous entries.
+                let encrypted_here = self.directories.last().map_or(0, |directory| directory.encrypted_files);
+                self.encrypted_files += encrypted_here.min(entry_count);
             }
             Item::Leave => {
                 let directory =
@@ -258,9 +258,10 @@ impl Assembly {
                 self.file = ListBuilder::default();
                 self.is_encrypted = None;
             }
-            Item::Pause { volumes, displaced } => {
-                let open = self.directories.iter().zip(displaced);
-                self.encrypted_at_pause = open.map(|(directory, count)| directory.encrypted_files.min(count)).sum();
+            Item::Pause { volumes, displaced: displaced_counts } => {
+                let open_directories = self.directories.iter().zip(displaced_counts);
+                self.encrypted_at_pause =
+                    open_directories.map(|(directory, entry_count)| directory.encrypted_files.min(entry_count)).sum();
                 self.volumes = volumes;
                 self.complete = false;
             }
@@ -268,11 +269,13 @@ impl Assembly {
                 self.volumes = volumes;
                 self.coverage = coverage;
             }
-            Item::Read { entry, linked } => self.end_file(entry, linked)?,
-            Item::Whole { entry, linked } => self.whole(entry, linked)?,
+            Item::Read { entry, linked: expects_links } => self.end_file(entry, expects_links)?,
+            Item::Whole { entry, linked: expects_links } => self.whole(entry, expects_links)?,
             Item::Link(entry) => self.link(entry)?,
-            Item::ImportedContent(inline) => self.keep_imported(inline)?,
-            Item::ImportedName { entry, content, is_first } => self.name_imported(entry, content, is_first)?,
+            Item::ImportedContent(inline_content) => self.keep_imported(inline_content)?,
+            Item::ImportedName { entry, content: content_index, is_first } => {
+                self.name_imported(entry, content_index, is_first)?
+            }
             Item::Skipped(skipped) => {
                 self.stats.excluded += skipped.excluded;
                 self.stats.vanished += skipped.vanished;
@@ -284,17 +287,17 @@ impl Assembly {
         Ok(())
     }
 
-    /// Appends a chunk to the current file. Its ciphertext in `sealed` goes into the data pack only if it is new, and
-    /// this job has not packed it already.
-    fn chunk(&mut self, chunk: EncryptedChunk, sealed: &[u8]) -> Result<(), RepoError> {
-        let EncryptedChunk { reference, fresh, looks_encrypted } = chunk;
+    /// Appends a chunk to the current file. Its part of `ciphertext` goes into the data pack only if it is new, and
+    /// this backup has not packed it already.
+    fn chunk(&mut self, chunk: EncryptedChunk, ciphertext: &[u8]) -> Result<(), RepoError> {
+        let EncryptedChunk { reference, fresh: new_ciphertext, looks_encrypted } = chunk;
         self.is_encrypted.get_or_insert(looks_encrypted);
         self.stats.bytes_read += u64::from(reference.len);
-        if let Some(range) = fresh
+        if let Some(range) = new_ciphertext
             && self.pending.insert(reference.id)
         {
             self.data.reserve();
-            self.data.writer.push(reference.id, &sealed[range]);
+            self.data.writer.push(reference.id, &ciphertext[range]);
             self.count_new(&reference);
             if self.data.is_full() {
                 self.close_pack(false);
@@ -305,22 +308,22 @@ impl Assembly {
 
     /// Appends a piece to the current file.
     fn piece(&mut self, piece: Piece) -> Result<(), RepoError> {
-        let mut file = std::mem::take(&mut self.file);
-        file.push(piece, &mut |node| self.node(node))?;
-        self.file = file;
+        let mut piece_list = std::mem::take(&mut self.file);
+        piece_list.push(piece, &mut |node| self.node(node))?;
+        self.file = piece_list;
         Ok(())
     }
 
     /// Completes the entry of the file that was read, and adds it to its directory. A file without pieces keeps the
     /// inline content that `entry` has already.
-    fn end_file(&mut self, mut entry: Entry, linked: bool) -> Result<(), RepoError> {
-        let file = std::mem::take(&mut self.file);
+    fn end_file(&mut self, mut entry: Entry, expects_links: bool) -> Result<(), RepoError> {
+        let piece_list = std::mem::take(&mut self.file);
         if self.is_encrypted.take() == Some(true)
             && let Some(directory) = self.directories.last_mut()
         {
             directory.encrypted_files += 1;
         }
-        let pieces = file.finish(&mut |node| self.node(node))?;
+        let pieces = piece_list.finish(&mut |node| self.node(node))?;
         if let What::File { len, content } = &mut entry.what {
             if pieces.is_empty() {
                 self.stats.bytes_read += *len;
@@ -328,13 +331,13 @@ impl Assembly {
                 (*len, *content) = (content::total(&pieces), pieces)
             }
         }
-        self.file_entry(entry, linked, false)
+        self.file_entry(entry, expects_links, false)
     }
 
     /// Adds an entry for which no content was read: a file that is reused from a parent snapshot, or a special file.
-    fn whole(&mut self, entry: Entry, linked: bool) -> Result<(), RepoError> {
+    fn whole(&mut self, entry: Entry, expects_links: bool) -> Result<(), RepoError> {
         match &entry.what {
-            What::File { .. } => self.file_entry(entry, linked, true),
+            What::File { .. } => self.file_entry(entry, expects_links, true),
             _ => {
                 self.stats.others += 1;
                 self.entry(entry)
@@ -342,17 +345,18 @@ impl Assembly {
         }
     }
 
-    /// Counts a file and adds it to its directory. If `linked` is set, the entry is kept for its other hard links.
-    fn file_entry(&mut self, entry: Entry, linked: bool, unchanged: bool) -> Result<(), RepoError> {
+    /// Counts a file and adds it to its directory. If `expects_links` is set, the entry is kept for its other hard
+    /// links.
+    fn file_entry(&mut self, entry: Entry, expects_links: bool, is_unchanged: bool) -> Result<(), RepoError> {
         if let What::File { len, .. } = &entry.what {
             self.stats.files += 1;
-            self.stats.files_unchanged += u64::from(unchanged);
+            self.stats.files_unchanged += u64::from(is_unchanged);
             self.stats.bytes_source += len;
             self.not_stored.with_streams += u64::from(entry.windows().has_streams);
-            if linked {
+            if expects_links {
                 let attributes = &entry.attributes;
-                let linked = Linked { names_left: attributes.links - 1, entry: entry.clone() };
-                self.links.insert((attributes.volume, attributes.inode), linked);
+                let linked_file = Linked { names_left: attributes.links - 1, entry: entry.clone() };
+                self.links.insert((attributes.volume, attributes.inode), linked_file);
             }
         }
         self.entry(entry)
@@ -360,13 +364,13 @@ impl Assembly {
 
     /// Adds a hard link with the content of the file's first name. That file is forgotten after its last link.
     fn link(&mut self, entry: Entry) -> Result<(), RepoError> {
-        let key = (entry.attributes.volume, entry.attributes.inode);
-        let first = self.links.get_mut(&key);
-        let first = first.ok_or_else(|| RepoError::internal("a hard link came before its file"))?;
-        let entry = Entry { name: entry.name, attributes: entry.attributes, ..first.entry.clone() };
-        first.names_left = first.names_left.saturating_sub(1);
-        if first.names_left == 0 {
-            self.links.remove(&key);
+        let volume_and_inode = (entry.attributes.volume, entry.attributes.inode);
+        let linked_file = self.links.get_mut(&volume_and_inode);
+        let linked_file = linked_file.ok_or_else(|| RepoError::internal("a hard link came before its file"))?;
+        let entry = Entry { name: entry.name, attributes: entry.attributes, ..linked_file.entry.clone() };
+        linked_file.names_left = linked_file.names_left.saturating_sub(1);
+        if linked_file.names_left == 0 {
+            self.links.remove(&volume_and_inode);
         }
         self.stats.files += 1;
         self.entry(entry)
@@ -376,40 +380,40 @@ impl Assembly {
         let mut directory =
             self.directories.pop().ok_or_else(|| RepoError::internal("an entry has no parent directory"))?;
         self.owners.add(&entry);
-        let whole = directory.nodes.push(entry);
-        self.branch(&mut directory, whole)?;
+        let full_node = directory.nodes.push(entry);
+        self.branch(&mut directory, full_node)?;
         self.directories.push(directory);
         Ok(())
     }
 
     /// Stores a node of a directory's entries, if there is one.
-    fn branch(&mut self, directory: &mut Directory, whole: Option<(Blob, Node)>) -> Result<(), RepoError> {
-        let Some((first, node)) = whole else { return Ok(()) };
-        let branch = Branch { first, node: self.node(node)? };
+    fn branch(&mut self, directory: &mut Directory, full_node: Option<(Blob, Node)>) -> Result<(), RepoError> {
+        let Some((first_name, node)) = full_node else { return Ok(()) };
+        let branch = Branch { first: first_name, node: self.node(node)? };
         directory.content.push(branch, &mut |node| self.node(node))
     }
 
     /// Stores the remaining nodes of a directory, and returns its finished entry.
     fn close(&mut self, mut directory: Directory) -> Result<Entry, RepoError> {
-        let whole = directory.nodes.finish();
-        self.branch(&mut directory, whole)?;
+        let last_node = directory.nodes.finish();
+        self.branch(&mut directory, last_node)?;
         let content = directory.content.finish(&mut |node| self.node(node))?;
         Ok(Entry { what: What::Directory { content }, ..directory.entry })
     }
 
-    /// Stores a node, unless the parent or this job has it.
+    /// Stores a node, unless the parent or this backup has it.
     fn node(&mut self, node: Node) -> Result<ChunkRef, RepoError> {
         let keys = &self.arguments.keys;
         let key = keys.secrets.own.nodes.key(&node);
-        if let Some(known) = self.arguments.known_trees.get(&key) {
-            return Ok(known.reference);
+        if let Some(known_node) = self.arguments.known_trees.get(&key) {
+            return Ok(known_node.reference);
         }
-        let (reference, sealed) = self.encryptor.encrypt_node(keys, key, &node);
+        let (reference, ciphertext) = self.encryptor.encrypt_node(keys, key, &node);
         if !self.arguments.left_trees.contains(&reference.id) && self.pending.insert(reference.id) {
-            self.trees.writer.push(reference.id, &sealed);
+            self.trees.writer.push(reference.id, &ciphertext);
             self.count_new(&reference);
         }
-        self.arguments.cache.insert_node(reference.id.0, &sealed);
+        self.arguments.cache.insert_node(reference.id.0, &ciphertext);
         self.arguments.known_trees.insert(reference, false);
         if self.trees.is_full() || probe::buggify(Point::PackEarly) {
             self.close_pack(true);
@@ -422,11 +426,11 @@ impl Assembly {
         self.stats.bytes_new += u64::from(reference.len);
     }
 
-    fn close_pack(&mut self, trees: bool) {
-        let pack = if trees { &mut self.trees } else { &mut self.data };
+    fn close_pack(&mut self, is_tree_pack: bool) {
+        let pack = if is_tree_pack { &mut self.trees } else { &mut self.data };
         if pack.writer.is_empty() {
             return;
         }
-        self.ready.push(pack.close(&self.arguments.keys.secrets.index, trees));
+        self.ready.push(pack.close(&self.arguments.keys.secrets.index, is_tree_pack));
     }
 }

@@ -23,9 +23,8 @@ use protocol::{
 
 use self::redirect::Redirects;
 use super::{
-    matcher::Matcher,
-    rules::{Rules, decide_within},
-    sources, tool_data,
+    rules::{Rules, decide_within, matcher::Matcher, tool_data},
+    sources,
 };
 use crate::{error::RepoError, paths, progress::Progress};
 
@@ -40,29 +39,35 @@ pub struct SnapshotPlan {
 
 impl SnapshotPlan {
     /// Resolves the sources. This changes nothing, so the caller may abandon it if a source hangs.
-    pub fn new(files: &dyn Files, named: &[PathBuf], rules: &Rules, progress: &Progress) -> Result<Self, RepoError> {
-        let (matcher, _) = sources::prepare(files, named, rules, progress)?;
+    pub fn new(
+        files: &dyn Files,
+        named_sources: &[PathBuf],
+        rules: &Rules,
+        progress: &Progress,
+    ) -> Result<Self, RepoError> {
+        let (matcher, _) = sources::prepare(files, named_sources, rules, progress)?;
         let mut plan = Self { matcher, sources: BTreeMap::new(), outside: Vec::new() };
-        let identity = |path: &Path| files.stat(path).ok().map(|found| (found.device, found.inode));
-        for source in named {
+        let identity = |path: &Path| files.stat(path).ok().map(|metadata| (metadata.device, metadata.inode));
+        for source in named_sources {
             progress.access(Some(source));
             // Opening a source triggers its automount, which puts it into the mount table.
-            if files.stat(source).is_ok_and(|found| found.kind == env::files::Kind::Directory) {
+            if files.stat(source).is_ok_and(|metadata| metadata.kind == env::files::Kind::Directory) {
                 let _ = files.directory(source);
             }
-            let real = paths::resolve_parents(files, source);
+            let real_path = paths::resolve_parents(files, source);
             // A link such as /proc/PID/root does not lead where its text says.
-            if rules.devices.contains(source) || real != *source && identity(&real) != identity(source) {
+            let is_misleading_link = || real_path != *source && identity(&real_path) != identity(source);
+            if rules.devices.contains(source) || is_misleading_link() {
                 plan.outside.push(source.clone());
             } else {
-                plan.sources.entry(real).or_default().push(source.clone());
+                plan.sources.entry(real_path).or_default().push(source.clone());
             }
         }
         progress.access(None);
         Ok(plan)
     }
 
-    /// Has the host take the snapshots. The caller must hold the backup lock, and have the host remove them later.
+    /// Has the host take the snapshots. The caller must have the backup lock, and have the host remove them later.
     pub fn take(self, env: &Env, is_required: bool, progress: &Progress) -> SnapshotFiles {
         self.take_with(env, is_required, progress, |scope| env.host.take_snapshots(&*env.disk, scope))
     }
@@ -83,25 +88,25 @@ impl SnapshotPlan {
         take: impl FnOnce(Scope<'_>) -> Snapshots,
     ) -> SnapshotFiles {
         let taken_at = env.clock.now();
-        let mapped = env.files.mapped();
+        let mapped_inodes = env.files.mapped();
         let real_paths: BTreeSet<PathBuf> = self.sources.keys().cloned().collect();
-        let enters = |path: &Path| self.entered_as(path).is_some() && !self.is_tool_data(&*env.files, path);
-        let Snapshots { mut volumes, guard } = take(Scope { sources: &real_paths, enters: &enters, is_required });
+        let walk_enters = |path: &Path| self.entered_as(path).is_some() && !self.is_tool_data(&*env.files, path);
+        let Snapshots { mut volumes, guard } = take(Scope { sources: &real_paths, enters: &walk_enters, is_required });
         let redirects = Arc::new(Redirects::new(env.files.clone(), &mut volumes, guard));
         let volumes = self.volumes_read(&volumes);
-        for (path, volume) in volumes.iter().filter(|_| !is_required) {
-            if let Volume::Failed(error) = volume {
+        for (path, volume) in &volumes {
+            if !is_required && let Volume::Failed(error) = volume {
                 progress.warn(format!("The file system snapshot of {} failed: {error}.", path.display()));
             }
         }
-        SnapshotFiles { redirects, volumes, taken_at, mapped, is_required, failure: OnceLock::new() }
+        SnapshotFiles { redirects, volumes, taken_at, mapped: mapped_inodes, is_required, failure: OnceLock::new() }
     }
 
     /// The path under which the walk enters a file system that is mounted below a source, unless that is excluded.
-    fn entered_as(&self, mount: &Path) -> Option<PathBuf> {
-        let (real, sources) = containing(&self.sources, mount.parent()?)?;
+    fn entered_as(&self, mount_point: &Path) -> Option<PathBuf> {
+        let (real_path, sources) = containing(&self.sources, mount_point.parent()?)?;
         sources.iter().find_map(|source| {
-            let path = source.join(mount.strip_prefix(real).ok()?);
+            let path = source.join(mount_point.strip_prefix(real_path).ok()?);
             let is_excluded = self.matcher.rules_at(&path).any(|rules| rules.one_file_system)
                 || decide_within(&self.matcher, source, &path, true).is_some_and(|pattern| !pattern.is_negated);
             (!is_excluded).then_some(path)
@@ -109,26 +114,29 @@ impl SnapshotPlan {
     }
 
     /// Whether the walk leaves a mount out as another tool's snapshot or layer, under each name of its source.
-    fn is_tool_data(&self, files: &dyn Files, mount: &Path) -> bool {
-        let Some((real, sources)) = mount.parent().and_then(|above| containing(&self.sources, above)) else {
+    fn is_tool_data(&self, files: &dyn Files, mount_point: &Path) -> bool {
+        let Some((real_path, sources)) = mount_point.parent().and_then(|parent| containing(&self.sources, parent))
+        else {
             return false;
         };
-        let Ok(below) = mount.strip_prefix(real) else { return false };
-        sources.iter().all(|source| tool_data::contains_mount(&self.matcher, files, source, &source.join(below)))
+        let Ok(relative_path) = mount_point.strip_prefix(real_path) else { return false };
+        sources
+            .iter()
+            .all(|source| tool_data::contains_mount(&self.matcher, files, source, &source.join(relative_path)))
     }
 
     /// The volume of each source, and the volumes that the walk enters, by the paths that the backup stores.
     fn volumes_read(&self, volumes: &BTreeMap<PathBuf, Volume>) -> BTreeMap<PathBuf, Volume> {
-        let unknown = Volume::Unsupported("it is not on a mounted volume".into());
-        let needed = volumes.iter().filter(|(_, volume)| **volume != Volume::Unneeded);
-        let mut read: BTreeMap<PathBuf, Volume> =
-            needed.filter_map(|(path, volume)| Some((self.entered_as(path)?, volume.clone()))).collect();
-        for (real, sources) in &self.sources {
-            let volume = containing(volumes, real).map_or(&unknown, |(_, volume)| volume);
-            read.extend(sources.iter().map(|source| (source.clone(), volume.clone())));
+        let unmounted = Volume::Unsupported("it is not on a mounted volume".into());
+        let needed_volumes = volumes.iter().filter(|(_, volume)| **volume != Volume::Unneeded);
+        let mut volumes_by_path: BTreeMap<PathBuf, Volume> =
+            needed_volumes.filter_map(|(path, volume)| Some((self.entered_as(path)?, volume.clone()))).collect();
+        for (real_path, sources) in &self.sources {
+            let volume = containing(volumes, real_path).map_or(&unmounted, |(_, volume)| volume);
+            volumes_by_path.extend(sources.iter().map(|source| (source.clone(), volume.clone())));
         }
-        read.extend(self.outside.iter().map(|source| (source.clone(), unknown.clone())));
-        read
+        volumes_by_path.extend(self.outside.iter().map(|source| (source.clone(), unmounted.clone())));
+        volumes_by_path
     }
 }
 
@@ -151,16 +159,16 @@ impl SnapshotFiles {
         self.volumes.values().any(|volume| matches!(volume, Volume::Snapshot { .. }))
     }
 
-    /// A path that the backup reads live, if there is one. Exempt volumes count, because a hook may have mounted them and
-    /// another may remove them. Snapper's read-only subvolumes do not, and nor does a volume without files.
+    /// A path that the backup reads live, if there is one. Exempt volumes count, because a hook may have mounted them
+    /// and another may remove them. Snapper's read-only subvolumes do not, and nor does a volume without files.
     pub fn live_path(&self) -> Option<&Path> {
-        let live = self.volumes.iter().find(|(path, volume)| match volume {
+        let live_volume = self.volumes.iter().find(|(path, volume)| match volume {
             Volume::Snapshot { .. } => false,
             _ if **volume == ONLY_MOUNT_POINTS => false,
             Volume::Exempt(_) => !path.iter().any(|name| name == ".snapshots") || !path.ends_with("snapshot"),
             _ => true,
         });
-        live.map(|(path, _)| path.as_path())
+        live_volume.map(|(path, _)| path.as_path())
     }
 
     /// A path whose snapshot the host has declined, if there is one.
@@ -181,8 +189,8 @@ impl SnapshotFiles {
 
     /// The way to do without a path. Excluding it alone would also drop the volumes below it.
     fn advice_to_omit(&self, path: &Path) -> String {
-        let mut below = self.volumes.iter().filter(|(other, _)| other.starts_with(path));
-        match below.find(|(_, volume)| matches!(volume, Volume::Snapshot { .. })) {
+        let mut volumes_below = self.volumes.iter().filter(|(other, _)| other.starts_with(path));
+        match volumes_below.find(|(_, volume)| matches!(volume, Volume::Snapshot { .. })) {
             Some((child, _)) => {
                 format!(
                     "Exclude the path but name the datasets or volumes below it, such as {}, as sources",
@@ -200,11 +208,11 @@ impl SnapshotFiles {
         let advice = if self.is_required { ". Run the backup again, or set fs_snapshot=auto" } else { "" };
         self.redirects.check().map_err(|loss| loss + advice)?;
 
-        let missed = Volume::Failed("it was not known to be in the backup when the snapshots were taken".into());
-        let noted = self.redirects.noted();
+        let missed_volume = Volume::Failed("it was not known to be in the backup when the snapshots were taken".into());
+        let exceptions = self.redirects.noted();
         let mut readings = Vec::new();
-        let mut exempt = Vec::new();
-        for (path, volume) in self.volumes.iter().chain(noted.missed.iter().map(|path| (path, &missed))) {
+        let mut exempt_readings = Vec::new();
+        for (path, volume) in self.volumes.iter().chain(exceptions.missed.iter().map(|path| (path, &missed_volume))) {
             let (method, reason) = match volume {
                 Volume::Unsupported(reason) | Volume::Declined(reason) | Volume::Failed(reason) => {
                     if self.is_required {
@@ -218,7 +226,7 @@ impl SnapshotFiles {
                     (Reading::LIVE, reason.as_str())
                 }
                 Volume::Exempt(reason) => {
-                    exempt.push(reading(path, Reading::LIVE, reason));
+                    exempt_readings.push(reading(path, Reading::LIVE, reason));
                     continue;
                 }
                 Volume::Snapshot { method, .. } => (*method, ""),
@@ -229,8 +237,8 @@ impl SnapshotFiles {
 
         // A long list is cut short, so the paths that lack a snapshot come first, and those that need none last.
         readings.sort_by_key(|reading| reading.method != Reading::LIVE);
-        readings.extend(noted.cloned.iter().map(|path| reading(path, Reading::REFLINK, "")));
-        readings.append(&mut exempt);
+        readings.extend(exceptions.cloned.iter().map(|path| reading(path, Reading::REFLINK, "")));
+        readings.append(&mut exempt_readings);
         Ok(readings)
     }
 }

@@ -76,19 +76,19 @@ fn renumber(mut metadata: Metadata, renumbering: Option<Renumbering>) -> Metadat
 
 /// Opens a directory without following any symbolic link, which a user may have put in the place of a directory.
 fn open_exact(files: &dyn Files, path: &Path) -> io::Result<Arc<dyn Directory>> {
-    let descriptor = path.ancestors().find(|above| above.parent() == Some(Path::new(DESCRIPTORS)));
-    let start = descriptor.unwrap_or(Path::new("/"));
+    let descriptor_path = path.ancestors().find(|ancestor| ancestor.parent() == Some(Path::new(DESCRIPTORS)));
+    let start = descriptor_path.unwrap_or(Path::new("/"));
     let mut names = path.iter().skip(start.iter().count());
-    names.try_fold(files.directory(start)?, |above, name| above.directory(Name::new(name)?))
+    names.try_fold(files.directory(start)?, |ancestor, name| ancestor.directory(Name::new(name)?))
 }
 
 /// The device and inode numbers of a path, found without following symbolic links.
 fn numbers(files: &dyn Files, path: &Path) -> io::Result<(u64, u64)> {
-    let found = match path.parent() {
+    let metadata = match path.parent() {
         Some(parent) => open_exact(files, parent)?.stat(Name::last_of(path)?)?,
         None => files.stat(path)?,
     };
-    Ok((found.device, found.inode))
+    Ok((metadata.device, metadata.inode))
 }
 
 impl Redirects {
@@ -99,7 +99,7 @@ impl Redirects {
         guard: Option<Box<dyn SnapshotGuard>>,
     ) -> Self {
         let unneeded =
-            volumes.iter().filter(|(_, it)| **it == Volume::Unneeded).map(|(path, _)| path.clone()).collect();
+            volumes.iter().filter(|(_, volume)| **volume == Volume::Unneeded).map(|(path, _)| path.clone()).collect();
 
         let mut table = BTreeMap::new();
         for (path, volume) in volumes {
@@ -115,11 +115,12 @@ impl Redirects {
             table.insert(path.clone(), redirect);
         }
 
+        // Without any snapshot, every path is opened directly.
         if table.values().all(Option::is_none) {
             table.clear();
         }
-        let parents = table.keys().filter_map(|path| path.parent()).map(Path::to_owned).collect();
-        Self { live, volumes: table, parents, unneeded, noted: Mutex::default(), guard }
+        let volume_parents = table.keys().filter_map(|path| path.parent()).map(Path::to_owned).collect();
+        Self { live, volumes: table, parents: volume_parents, unneeded, noted: Mutex::default(), guard }
     }
 
     /// Fails if a snapshot has become invalid.
@@ -145,27 +146,31 @@ impl Redirects {
             _ => open_live(Path::new("/"))?,
         };
 
-        let mut waiting: Vec<OsString> = path.iter().rev().map(OsStr::to_owned).collect();
-        let mut opened: Vec<Arc<dyn Directory>> = Vec::new();
-        let mut links = 0;
-        while let Some(name) = waiting.pop() {
-            let here = opened.last().unwrap_or(&root).clone();
+        let mut remaining_names: Vec<OsString> = path.iter().rev().map(OsStr::to_owned).collect();
+        let mut open_dirs: Vec<Arc<dyn Directory>> = Vec::new();
+        let mut links_followed = 0;
+        while let Some(name) = remaining_names.pop() {
+            let current_dir = open_dirs.last().unwrap_or(&root).clone();
             match Name::new(&name) {
-                Err(_) if name == "/" => opened.clear(),
-                Err(_) if name == ".." => drop(opened.pop()),
+                Err(_) if name == "/" => open_dirs.clear(),
+                Err(_) if name == ".." => drop(open_dirs.pop()),
                 Err(_) if name == "." => {}
                 Err(error) => return Err(error),
-                Ok(name) if here.stat(name)?.kind != Kind::Symlink => opened.push(here.directory(name)?),
+                Ok(name) if current_dir.stat(name)?.kind != Kind::Symlink => {
+                    open_dirs.push(current_dir.directory(name)?)
+                }
                 // Only the kernel can follow the links in /proc.
-                Ok(_) if here.is_virtual()? => return open_live(path),
-                Ok(_) if links == LINKS_MAX => return Err(io::Error::other("too many levels of symbolic links")),
+                Ok(_) if current_dir.is_virtual()? => return open_live(path),
+                Ok(_) if links_followed == LINKS_MAX => {
+                    return Err(io::Error::other("too many levels of symbolic links"));
+                }
                 Ok(name) => {
-                    links += 1;
-                    waiting.extend(Path::new(&here.read_link(name)?).iter().rev().map(OsStr::to_owned));
+                    links_followed += 1;
+                    remaining_names.extend(Path::new(&current_dir.read_link(name)?).iter().rev().map(OsStr::to_owned));
                 }
             }
         }
-        Ok(opened.pop().unwrap_or(root))
+        Ok(open_dirs.pop().unwrap_or(root))
     }
 
     fn wrap(
@@ -203,7 +208,7 @@ impl RedirectedDirectory {
     /// snapshot, or to the live volume if it has none. Any other entry is in this directory.
     fn locate<'a>(&'a self, name: Name<'a>) -> io::Result<Position<'a>> {
         let volume = if self.has_volumes { self.redirects.volumes.get(&self.path.join(name.as_os())) } else { None };
-        let elsewhere = match volume {
+        let redirected = match volume {
             Some(Some((location, renumbering))) => Some(Position {
                 parent: open_exact(&*self.redirects.live, location.parent().unwrap_or(location))?,
                 name: Name::last_of(location)?,
@@ -214,7 +219,7 @@ impl RedirectedDirectory {
             }
             _ => None,
         };
-        Ok(elsewhere.unwrap_or_else(|| Position { parent: self.inner.clone(), name, renumbering: self.renumbering }))
+        Ok(redirected.unwrap_or_else(|| Position { parent: self.inner.clone(), name, renumbering: self.renumbering }))
     }
 
     /// The live counterpart of this directory, unless it has lost the entry since the snapshot.
@@ -227,10 +232,10 @@ impl RedirectedDirectory {
         }
     }
 
-    /// The live parent, if `found` is the placeholder that a snapshot has for a nested volume which the table lacks.
-    fn parent_of_missed(&self, at: &Position<'_>, found: &Metadata) -> io::Result<Option<Arc<dyn Directory>>> {
-        match at.renumbering {
-            Some(renumbering) if found.device != renumbering.snapshot.0 => self.live_parent(at.name),
+    /// The live parent, if `metadata` is the placeholder that a snapshot has for a nested volume which the table lacks.
+    fn parent_of_missed(&self, location: &Position<'_>, metadata: &Metadata) -> io::Result<Option<Arc<dyn Directory>>> {
+        match location.renumbering {
+            Some(renumbering) if metadata.device != renumbering.snapshot.0 => self.live_parent(location.name),
             _ => Ok(None),
         }
     }
@@ -240,11 +245,11 @@ impl RedirectedDirectory {
         name: Name<'_>,
         stat: impl Fn(&dyn Directory, Name<'_>) -> io::Result<Metadata>,
     ) -> io::Result<Metadata> {
-        let at = self.locate(name)?;
-        let found = stat(&*at.parent, at.name)?;
-        match self.parent_of_missed(&at, &found)? {
+        let location = self.locate(name)?;
+        let metadata = stat(&*location.parent, location.name)?;
+        match self.parent_of_missed(&location, &metadata)? {
             Some(live) => stat(&*live, name),
-            None => Ok(renumber(found, at.renumbering)),
+            None => Ok(renumber(metadata, location.renumbering)),
         }
     }
 }
@@ -302,16 +307,16 @@ impl Directory for RedirectedDirectory {
 
     /// A backup reads only extended attributes through a handle, so it is not renumbered.
     fn open_handle(&self, name: Name<'_>) -> io::Result<Box<dyn Handle>> {
-        let at = self.locate(name)?;
-        at.parent.open_handle(at.name)
+        let location = self.locate(name)?;
+        location.parent.open_handle(location.name)
     }
 
     fn directory(&self, name: Name<'_>) -> io::Result<Arc<dyn Directory>> {
-        let at = self.locate(name)?;
+        let location = self.locate(name)?;
         let path = self.path.join(name.as_os());
-        let opened = at.parent.directory(at.name)?;
-        if at.renumbering.is_some()
-            && let Some(parent) = self.parent_of_missed(&at, &opened.metadata()?)?
+        let opened = location.parent.directory(location.name)?;
+        if location.renumbering.is_some()
+            && let Some(parent) = self.parent_of_missed(&location, &opened.metadata()?)?
         {
             let live = parent.directory(name)?;
             // A live volume that began as a snapshot has empty placeholders too.
@@ -320,18 +325,18 @@ impl Directory for RedirectedDirectory {
             }
             return Ok(self.redirects.wrap(path, live, None));
         }
-        Ok(self.redirects.wrap(path, opened, at.renumbering))
+        Ok(self.redirects.wrap(path, opened, location.renumbering))
     }
 
     fn file(&self, name: Name<'_>) -> io::Result<Box<dyn SourceFile>> {
-        let at = self.locate(name)?;
-        if at.renumbering.is_none()
+        let location = self.locate(name)?;
+        if location.renumbering.is_none()
             && let Some((volume, _)) = containing(&self.redirects.volumes, &self.path)
             && self.redirects.unneeded.contains(volume)
         {
             note(&mut self.redirects.noted().missed, volume.clone());
         }
-        Ok(Box::new(RedirectedFile { inner: at.parent.file(at.name)?, renumbering: at.renumbering }))
+        Ok(Box::new(RedirectedFile { inner: location.parent.file(location.name)?, renumbering: location.renumbering }))
     }
 
     /// Programs hold the live file open, not its shadow copy. Only Windows needs to be asked.
@@ -345,11 +350,11 @@ impl Directory for RedirectedDirectory {
     }
 
     fn clone_file(&self, name: Name<'_>) -> io::Result<Box<dyn SourceFile>> {
-        let at = self.locate(name)?;
-        if at.renumbering.is_some() {
+        let location = self.locate(name)?;
+        if location.renumbering.is_some() {
             return read_only();
         }
-        let clone = at.parent.clone_file(at.name)?;
+        let clone = location.parent.clone_file(location.name)?;
         note(&mut self.redirects.noted().cloned, self.path.join(name.as_os()));
         Ok(clone)
     }

@@ -67,11 +67,11 @@ impl SourceFile for ImportedFile {
             Some(hole) => (false, hole.start),
             None => (false, self.len),
         };
-        let want = usize::try_from(end - self.position).unwrap_or(usize::MAX).min(buffer.len());
-        let buffer = &mut buffer[..want];
-        let read = if is_hole || want == 0 {
+        let read_len = usize::try_from(end - self.position).unwrap_or(usize::MAX).min(buffer.len());
+        let buffer = &mut buffer[..read_len];
+        let read = if is_hole || read_len == 0 {
             buffer.fill(0);
-            want
+            read_len
         } else {
             match self.import.entries().read(buffer)? {
                 0 => return Err(io::Error::other("the data ends in the middle of a file")),

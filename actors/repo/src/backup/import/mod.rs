@@ -122,9 +122,9 @@ impl ImportMetadata {
     /// The owners, mode and extended attributes of this machine's directory at a path, if there is one.
     pub(super) fn of_directory(files: &dyn Files, path: &Path) -> Option<Self> {
         let directory = files.directory(path).ok()?;
-        let found = directory.metadata().ok()?;
+        let metadata = directory.metadata().ok()?;
         let xattrs = directory.xattrs().unwrap_or_default();
-        Some(Self { mode: found.mode, uid: found.uid, gid: found.gid, xattrs, ..Self::default() })
+        Some(Self { mode: metadata.mode, uid: metadata.uid, gid: metadata.gid, xattrs, ..Self::default() })
     }
 }
 

@@ -97,12 +97,12 @@ impl Tree {
 
         let name = names.pop();
         let parent = self.make_directories(&names, &mut problems);
-        let existing = name.as_ref().map_or(Some(parent), |name| self.child(parent, name));
-        if let Some(Inode { metadata: old, body: Body::Directory { is_implied, .. } }) =
-            existing.map(|inode| &mut self.inodes[inode])
+        let existing_inode = name.as_ref().map_or(Some(parent), |name| self.child(parent, name));
+        if let Some(Inode { metadata: old_metadata, body: Body::Directory { is_implied, .. } }) =
+            existing_inode.map(|inode| &mut self.inodes[inode])
         {
             if matches!(body, Body::Directory { .. }) {
-                *old = metadata;
+                *old_metadata = metadata;
                 *is_implied = false;
                 return Ok(problems);
             }
@@ -113,68 +113,70 @@ impl Tree {
         }
 
         let name = name.ok_or_else(|| refuse(&path, "names the root but is not a directory"))?;
-        let linked = match &body {
+        // A hard link whose target exists already becomes another name of that inode. Others are resolved at the end.
+        let link_target = match &body {
             Body::Link(target) => self.find(&components(target)?).filter(|inode| self.children(*inode).is_none()),
             _ => None,
         };
-        let inode = linked.unwrap_or_else(|| self.push(Inode { metadata, body }));
+        let inode = link_target.unwrap_or_else(|| self.push(Inode { metadata, body }));
         self.insert(parent, name, inode);
         Ok(problems)
     }
 
     /// Resolves the hard links to later entries, and returns the number of names of each inode.
     pub(super) fn count_names(&mut self) -> Result<Vec<u32>, RepoError> {
-        let mut counts = vec![0_u32; self.inodes.len()];
-        let mut waiting = vec![self.root];
-        while let Some(directory) = waiting.pop() {
-            let mut resolved = Vec::new();
+        let mut name_counts = vec![0_u32; self.inodes.len()];
+        let mut pending_directories = vec![self.root];
+        while let Some(directory) = pending_directories.pop() {
+            let mut resolved_links = Vec::new();
             for (name, &child) in self.children(directory).into_iter().flatten() {
                 let inode = self.resolve(child)?;
-                counts[inode] = counts[inode].saturating_add(1);
+                name_counts[inode] = name_counts[inode].saturating_add(1);
                 if inode != child {
-                    resolved.push((name.clone(), inode));
+                    resolved_links.push((name.clone(), inode));
                 } else if self.children(inode).is_some() {
-                    waiting.push(inode);
+                    pending_directories.push(inode);
                 }
             }
-            for (name, inode) in resolved {
+            for (name, inode) in resolved_links {
                 self.insert(directory, name, inode);
             }
         }
-        Ok(counts)
+        Ok(name_counts)
     }
 
     /// Follows a chain of hard links to the inode that it names. Fails if the target is missing or a directory, or if
     /// the chain is too long.
     fn resolve(&self, mut inode: usize) -> Result<usize, RepoError> {
-        let Body::Link(first) = &self.inodes[inode].body else { return Ok(inode) };
+        let Body::Link(first_target) = &self.inodes[inode].body else { return Ok(inode) };
         for _ in 0..LINK_CHAIN_MAX {
             match &self.inodes[inode].body {
                 Body::Link(target) => match self.find(&components(target)?) {
-                    Some(found) => inode = found,
+                    Some(target_inode) => inode = target_inode,
                     None => break,
                 },
                 Body::Directory { .. } => break,
                 Body::File { .. } | Body::Other(_) => return Ok(inode),
             }
         }
-        Err(refuse(first, "is the target of a hard link but is missing or a directory"))
+        Err(refuse(first_target, "is the target of a hard link but is missing or a directory"))
     }
 
     /// Moves the entries to the sources that they were read from, and returns the snapshot's sources.
     ///
     /// Other programs store a relative source under its relative name: `/home/ann/docs` may appear as `docs`, or its
     /// content directly in the root. The tree moves below the shortest prefix that puts every entry in a source or on
-    /// the way to one. If there is no such prefix, each name in the root moves by itself. If that fails too, or there is
-    /// no source, the tree stays and the sources are derived from it.
+    /// the way to one. If there is no such prefix, each name in the root moves by itself. If that fails too, or there
+    /// is no source, the tree stays and the sources are derived from it.
     pub(super) fn align(&mut self, sources: &[PathBuf]) -> Result<Vec<PathBuf>, RepoError> {
         let source_names: Vec<Vec<Blob>> = sources.iter().map(|source| components(source)).collect::<Result<_, _>>()?;
-        let Some(first) = source_names.first() else { return Ok(self.derive_sources()) };
-        let mut prefix_lens =
-            (0..=first.len()).take_while(|&len| source_names.iter().all(|it| it.starts_with(&first[..len])));
-        let Some(len) =
-            prefix_lens.find(|&len| self.is_within(self.root, source_names.iter().map(|it| &it[len..]).collect()))
-        else {
+        let Some(first_source) = source_names.first() else { return Ok(self.derive_sources()) };
+        let mut prefix_lens = (0..=first_source.len())
+            .take_while(|&prefix_len| source_names.iter().all(|names| names.starts_with(&first_source[..prefix_len])));
+        let fits_below_prefix = |&prefix_len: &usize| {
+            self.is_within(self.root, source_names.iter().map(|names| &names[prefix_len..]).collect())
+        };
+        let Some(prefix_len) = prefix_lens.find(fits_below_prefix) else {
             let Some(inodes_by_path) = self.full_paths(&source_names) else { return Ok(self.derive_sources()) };
             self.root = self.implied_directory();
             for (path, inode) in inodes_by_path {
@@ -184,7 +186,7 @@ impl Tree {
             }
             return Ok(sources.to_vec());
         };
-        for name in first[..len].iter().rev() {
+        for name in first_source[..prefix_len].iter().rev() {
             let parent = self.implied_directory();
             self.insert(parent, name.clone(), self.root);
             self.root = parent;
@@ -232,24 +234,29 @@ impl Tree {
         if candidates.len() == 1 { candidates.pop_first() } else { None }
     }
 
-    /// Gives each implied directory the attributes that `local` finds at its path, except for the time.
+    /// Gives each implied directory the attributes that `local_metadata` finds at its path, except for the time.
     ///
     /// A restore in place sets the attributes of every directory in the snapshot. With invented ones, it would give
-    /// `/home/ann` to root and make it readable by everyone. One of the `named` sources that `local` does not find may
-    /// have been private, so it becomes so.
-    pub(super) fn describe_implied(&mut self, named: &[PathBuf], local: impl Fn(&Path) -> Option<ImportMetadata>) {
-        let mut waiting = vec![(PathBuf::from("/"), self.root)];
-        while let Some((path, inode)) = waiting.pop() {
+    /// `/home/ann` to root and make it readable by everyone. One of the `named_sources` that `local_metadata` does not
+    /// find may have been private, so it becomes so.
+    pub(super) fn describe_implied(
+        &mut self,
+        named_sources: &[PathBuf],
+        local_metadata: impl Fn(&Path) -> Option<ImportMetadata>,
+    ) {
+        let mut pending_directories = vec![(PathBuf::from("/"), self.root)];
+        while let Some((path, inode)) = pending_directories.pop() {
             if matches!(self.inodes[inode].body, Body::Directory { is_implied: true, .. })
-                && let Some(mut found) = local(&path).or_else(|| named.contains(&path).then(|| self.private(inode)))
+                && let Some(mut metadata) =
+                    local_metadata(&path).or_else(|| named_sources.contains(&path).then(|| self.private(inode)))
             {
-                normalize(&mut found.xattrs);
+                normalize(&mut metadata.xattrs);
                 self.inodes[inode].metadata =
-                    ImportMetadata { mode: found.mode & 0o7777, mtime: self.taken_at, ..found };
+                    ImportMetadata { mode: metadata.mode & 0o7777, mtime: self.taken_at, ..metadata };
             }
             for (name, &child) in self.children(inode).into_iter().flatten() {
                 if self.children(child).is_some() {
-                    waiting.push((paths::join(&path, name), child));
+                    pending_directories.push((paths::join(&path, name), child));
                 }
             }
         }
@@ -260,23 +267,28 @@ impl Tree {
         let owner = |&child: &usize| (self.inodes[child].metadata.uid, self.inodes[child].metadata.gid);
         let owners: BTreeSet<(u32, u32)> =
             self.children(directory).into_iter().flat_map(BTreeMap::values).map(owner).collect();
-        let (uid, gid) = owners.first().copied().filter(|_| owners.len() == 1).unwrap_or_default();
+        let (uid, gid) = match owners.first() {
+            Some(&only_owner) if owners.len() == 1 => only_owner,
+            _ => (0, 0),
+        };
         ImportMetadata { mode: 0o700, uid, gid, ..ImportMetadata::default() }
     }
 
     /// Whether every entry from `top` down is in one of these relative sources, or is a directory on the way to one.
     fn is_within(&self, top: usize, sources: BTreeSet<&[Blob]>) -> bool {
-        let parents: BTreeSet<&[Blob]> = sources.iter().flat_map(|&it| (0..it.len()).map(move |n| &it[..n])).collect();
-        let mut waiting: Vec<(Vec<Blob>, usize)> = vec![(Vec::new(), top)];
-        while let Some((path, inode)) = waiting.pop() {
+        let source_ancestors: BTreeSet<&[Blob]> =
+            sources.iter().flat_map(|&names| (0..names.len()).map(move |n| &names[..n])).collect();
+        let mut pending_entries: Vec<(Vec<Blob>, usize)> = vec![(Vec::new(), top)];
+        while let Some((path, inode)) = pending_entries.pop() {
             if sources.contains(path.as_slice()) {
                 continue;
             }
-            let Some(children) = self.children(inode).filter(|_| parents.contains(path.as_slice())) else {
+            let Some(children) = self.children(inode) else { return false };
+            if !source_ancestors.contains(path.as_slice()) {
                 return false;
-            };
+            }
             for (name, &child) in children {
-                waiting.push((path.iter().chain([name]).cloned().collect(), child));
+                pending_entries.push((path.iter().chain([name]).cloned().collect(), child));
             }
         }
         true
@@ -286,18 +298,20 @@ impl Tree {
     /// their common parent is the only source.
     fn derive_sources(&self) -> Vec<PathBuf> {
         let mut sources = Vec::new();
-        let mut waiting = vec![(PathBuf::from("/"), self.root)];
-        let mut common = PathBuf::from("/");
-        while let Some((path, inode)) = waiting.pop() {
-            if sources.is_empty() && waiting.is_empty() {
-                common.clone_from(&path);
+        let mut pending_entries = vec![(PathBuf::from("/"), self.root)];
+        let mut common_parent = PathBuf::from("/");
+        while let Some((path, inode)) = pending_entries.pop() {
+            // Until the tree branches, each directory contains all sources.
+            if sources.is_empty() && pending_entries.is_empty() {
+                common_parent.clone_from(&path);
             }
             match &self.inodes[inode].body {
                 Body::Directory { children, is_implied: true } if !children.is_empty() => {
-                    if sources.len() + waiting.len() + children.len() > DERIVED_SOURCES_MAX {
-                        return vec![common];
+                    if sources.len() + pending_entries.len() + children.len() > DERIVED_SOURCES_MAX {
+                        return vec![common_parent];
                     }
-                    waiting.extend(children.iter().rev().map(|(name, &child)| (paths::join(&path, name), child)));
+                    pending_entries
+                        .extend(children.iter().rev().map(|(name, &child)| (paths::join(&path, name), child)));
                 }
                 _ => sources.push(path),
             }

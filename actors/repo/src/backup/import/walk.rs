@@ -51,18 +51,18 @@ pub struct Walk {
 impl Walk {
     /// Starts in the root of a complete tree. Also returns the root's entry and the snapshot's sources.
     ///
-    /// `local` describes this machine's directory at a path. It is asked about directories that had no entry.
+    /// `local_metadata` describes this machine's directory at a path. It is asked about directories that had no entry.
     pub fn start(
         mut tree: Tree,
-        named: &[PathBuf],
-        local: impl Fn(&Path) -> Option<ImportMetadata>,
+        named_sources: &[PathBuf],
+        local_metadata: impl Fn(&Path) -> Option<ImportMetadata>,
     ) -> Result<(Self, Entry, Vec<PathBuf>), RepoError> {
         // Hard links name their targets by the paths that these have before the tree is moved.
-        let mut names = tree.count_names()?;
-        let sources = tree.align(named)?;
-        tree.describe_implied(named, local);
-        names.resize(tree.inodes.len(), 1);
-        let mut walk = Self { inodes: tree.inodes, names, numbers: BTreeMap::new(), open: Vec::new() };
+        let mut name_counts = tree.count_names()?;
+        let sources = tree.align(named_sources)?;
+        tree.describe_implied(named_sources, local_metadata);
+        name_counts.resize(tree.inodes.len(), 1);
+        let mut walk = Self { inodes: tree.inodes, names: name_counts, numbers: BTreeMap::new(), open: Vec::new() };
         match walk.visit(Blob::default(), tree.root)? {
             Visit::Enter(root) => Ok((walk, root, sources)),
             _ => Err(RepoError::internal("the root of an import is not a directory")),

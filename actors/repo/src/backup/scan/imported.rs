@@ -2,137 +2,133 @@
 
 use std::sync::Arc;
 
-use env::files::SourceFile as _;
-use protocol::{
-    format::tree::{Entry, What},
-    limits,
-    path::{Path, PathBuf},
-};
+use env::{Files, files::SourceFile as _};
+use protocol::{limits, path::PathBuf};
 
 use super::{
-    Need, Scanner, Step, broken_stream,
-    frame::{Frame, Waiting},
-    read_file::Open,
-    volumes::Volumes,
+    Step, broken_stream,
+    directory::{DirectoryStack, directory_contents, frame::Waiting},
+    file::{CurrentFile, open_file::Open},
+    output::{batch_builder::BatchBuilder, report::WalkReport},
     xattrs_len,
 };
 use crate::{
     backup::{
-        batch::Item,
         import::{Import, ImportKind, ImportMetadata, ImportedFile, Tree, Visit, Walk},
-        parent::{Before, Parents},
+        parents::cursor::Before,
+        pipeline::batch::Item,
     },
     error::RepoError,
+    progress::Progress,
 };
 
 /// The pass that an import is in.
-pub(super) enum Importing {
+pub enum Importing {
     /// Reads entries and stores their content.
     Reading { import: Arc<Import>, tree: Tree, sources: Vec<PathBuf> },
     /// Writes the directories.
     Walking(Walk),
 }
 
-impl Scanner {
-    /// Makes the scanner read an import, whose entries were made from these sources.
-    pub(in crate::backup) fn import(&mut self, import: Arc<Import>, sources: Vec<PathBuf>) {
-        // All entries are on volume 0.
-        self.volumes = Volumes::default();
-        self.volumes.number(0, Path::new("/"));
-        self.importing = Some(Importing::Reading { tree: Tree::new(import.origin.taken_at), import, sources });
+impl Importing {
+    /// Starts an import whose entries were made from these sources.
+    pub fn new(import: Arc<Import>, sources: Vec<PathBuf>) -> Self {
+        Self::Reading { tree: Tree::new(import.origin.taken_at), import, sources }
     }
 
-    /// Takes the next entry of an import. Returns a step if the step ends here.
-    pub(super) fn import_next(&mut self) -> Option<Step> {
-        let next = match self.importing.take()? {
-            Importing::Reading { import, tree, sources } => {
-                self.read_entry(import, tree, sources).map(|next| (next, None))
-            }
-            Importing::Walking(mut walk) => self.write_entry(&mut walk).map(|need| (Importing::Walking(walk), need)),
-        };
-        match next {
-            Ok((importing, need)) => {
-                self.importing = Some(importing);
-                need.map(Step::Need)
-            }
-            Err(error) => Some(Step::Failed(error)),
-        }
-    }
+    /// Takes the next entry. Returns the pass that continues, and a request if a parent's node must be supplied first.
+    pub fn advance(
+        self,
+        stack: &mut DirectoryStack,
+        current_file: &mut CurrentFile,
+        batch: &mut BatchBuilder,
+        report: &mut WalkReport,
+    ) -> Result<(Self, Option<Step>), RepoError> {
+        match self {
+            Self::Reading { import, mut tree, sources } => {
+                let next_entry = import.entries().next_entry().map_err(|error| broken_stream(&error))?;
+                let Some(entry) = next_entry else {
+                    let walk = start_second_pass(&import, tree, &sources, stack.files(), batch)?;
+                    return Ok((Self::Walking(walk), None));
+                };
 
-    /// Adds the next entry of an import to its tree, and starts to read it if it is a file. Returns the next state,
-    /// which is the second pass once the entries have ended.
-    fn read_entry(
-        &mut self,
-        import: Arc<Import>,
-        mut tree: Tree,
-        sources: Vec<PathBuf>,
-    ) -> Result<Importing, RepoError> {
-        let next = import.entries().next_entry().map_err(|error| broken_stream(&error))?;
-        let Some(entry) = next else {
-            let (walk, root, found) =
-                Walk::start(tree, &sources, |path| ImportMetadata::of_directory(&*self.files, path))?;
-            if !sources.is_empty() && found != sources && import.entries().must_fit_sources() {
-                return Err(RepoError::invalid(format!(
-                    "its entries {found:?} do not each belong to exactly one of the sources, so no snapshot was \
-                     created. Give one --source for each, or only the directory that contains them all"
-                )));
-            }
-            import.sources.get_or_init(|| found);
-            self.item(Item::Root(root), 0);
-            return Ok(Importing::Walking(walk));
-        };
-
-        if let ImportKind::File { len, holes } = &entry.kind {
-            let file = ImportedFile::new(import.clone(), *len, holes)
-                .map_err(|reason| RepoError::invalid(format!("the entry {:?} {reason}", entry.path)))?;
-            let metadata = file.metadata().map_err(|error| broken_stream(&error))?;
-            self.begin(Open::imported(Box::new(file), metadata));
-        }
-        for (path, reason) in tree.add(entry)? {
-            self.problem(&path, reason);
-        }
-        Ok(Importing::Reading { import, tree, sources })
-    }
-
-    /// Adds the next entry of the second pass to the batch, or returns a parent's node that must be supplied first. It
-    /// follows the parent snapshot as a backup does, so that unchanged directories are not stored again.
-    fn write_entry(&mut self, walk: &mut Walk) -> Result<Option<Need>, RepoError> {
-        let before = match walk.peek().zip(self.stack.last_mut()).map(|(name, frame)| frame.parents.lookup(name)) {
-            Some(Before::Needs(branch)) => {
-                let Some(names) = self.ahead.take(&branch) else { return Ok(Some(Need::Names(branch))) };
-                self.supply(super::Supply::Names(Some(names)));
-                return Ok(None);
-            }
-            Some(Before::Found(entries)) => entries,
-            None => Vec::new(),
-        };
-
-        match walk.step()? {
-            Visit::Enter(entry) => {
-                let directory =
-                    |was: Entry| if let What::Directory { content } = was.what { Some(content) } else { None };
-                let parents = Parents::new(before.into_iter().filter_map(directory).collect());
-                self.stack.push(Frame::new(None, Waiting::named(Default::default()), parents));
-                let len = xattrs_len(&entry.xattrs);
-                self.item(Item::Enter(entry), len);
-            }
-            Visit::File { entry, content, is_first } => {
-                let len = xattrs_len(&entry.xattrs) + limits::INLINE_BYTES_MAX;
-                self.item(Item::ImportedName { entry, content, is_first }, len);
-            }
-            Visit::Other(entry) => {
-                let len = xattrs_len(&entry.xattrs);
-                self.item(Item::Whole { entry, linked: false }, len);
-            }
-            Visit::Leave => {
-                self.stack.pop();
-                self.ended = self.stack.is_empty();
-                if !self.ended {
-                    self.item(Item::Leave, 0);
-                    self.progress.directories.add(1);
+                if let ImportKind::File { len, holes } = &entry.kind {
+                    let file = ImportedFile::new(import.clone(), *len, holes)
+                        .map_err(|reason| RepoError::invalid(format!("the entry {:?} {reason}", entry.path)))?;
+                    let metadata = file.metadata().map_err(|error| broken_stream(&error))?;
+                    current_file.start_reading(Open::imported(Box::new(file), metadata), batch);
                 }
+                for (path, reason) in tree.add(entry)? {
+                    report.add_problem(&path, reason);
+                }
+                Ok((Self::Reading { import, tree, sources }, None))
+            }
+            Self::Walking(mut walk) => {
+                let node_request = write_next_entry(&mut walk, stack, batch, report.progress())?;
+                Ok((Self::Walking(walk), node_request))
             }
         }
-        Ok(None)
     }
+}
+
+/// Settles the sources of an import whose entries have ended, and adds its root directory to the batch.
+fn start_second_pass(
+    import: &Import,
+    tree: Tree,
+    named_sources: &[PathBuf],
+    files: &dyn Files,
+    batch: &mut BatchBuilder,
+) -> Result<Walk, RepoError> {
+    let (walk, root, actual_sources) =
+        Walk::start(tree, named_sources, |path| ImportMetadata::of_directory(files, path))?;
+    if !named_sources.is_empty() && actual_sources != named_sources && import.entries().must_fit_sources() {
+        return Err(RepoError::invalid(format!(
+            "its entries {actual_sources:?} do not each belong to exactly one of the sources, so no snapshot was \
+             created. Give one --source for each, or only the directory that contains them all"
+        )));
+    }
+    import.sources.get_or_init(|| actual_sources);
+    batch.add_item(Item::Root(root), 0);
+    Ok(walk)
+}
+
+/// Adds the next entry of the second pass to the batch, or requests a parent's node that must be supplied first. It
+/// follows the parent snapshot as a backup does, so that unchanged directories are not stored again.
+fn write_next_entry(
+    walk: &mut Walk,
+    stack: &mut DirectoryStack,
+    batch: &mut BatchBuilder,
+    progress: &Progress,
+) -> Result<Option<Step>, RepoError> {
+    let parent_lookup = walk.peek().zip(stack.current_mut()).map(|(name, frame)| frame.parents.lookup(name));
+    let parent_entries = match parent_lookup {
+        Some(Before::Needs(branch)) => return Ok(stack.request_parent_node(branch)),
+        Some(Before::Found(entries)) => entries,
+        None => Vec::new(),
+    };
+
+    match walk.step()? {
+        Visit::Enter(entry) => {
+            stack.push(None, Waiting::named(Default::default()), directory_contents(parent_entries));
+            let variable_len = xattrs_len(&entry.xattrs);
+            batch.add_item(Item::Enter(entry), variable_len);
+        }
+        Visit::File { entry, content, is_first } => {
+            let variable_len = xattrs_len(&entry.xattrs) + limits::INLINE_BYTES_MAX;
+            batch.add_item(Item::ImportedName { entry, content, is_first }, variable_len);
+        }
+        Visit::Other(entry) => {
+            let variable_len = xattrs_len(&entry.xattrs);
+            batch.add_item(Item::Whole { entry, linked: false }, variable_len);
+        }
+        Visit::Leave => {
+            stack.pop();
+            // The assembly closes the root itself, when it commits.
+            if !stack.is_empty() {
+                batch.add_item(Item::Leave, 0);
+                progress.directories.add(1);
+            }
+        }
+    }
+    Ok(None)
 }

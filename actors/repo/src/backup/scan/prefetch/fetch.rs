@@ -15,22 +15,26 @@ use protocol::{
     time::UnixMillis,
 };
 
-use super::Latency;
+use super::latency::Latency;
 use crate::{
     backup::{
-        matcher::{Matcher, Source},
-        protected::Identities,
-        rule_files::IgnoreFile,
+        rules::{
+            matcher::{Matcher, Source},
+            protected::Identities,
+            rule_files::IgnoreFile,
+            tool_data,
+        },
         scan::{
-            directories::OpenDirectory,
-            file_copy::{FileCopy, read_start},
-            journals::is_journal_name,
-            mapped_files::{TICK_MS, has_rested},
-            read_file::HOLE_BYTES_MIN,
-            sqlite::is_same_version,
+            directory::OpenDirectory,
+            file::{
+                file_copy::{FileCopy, read_start},
+                is_same_version,
+                mapped_files::{TICK_MS, has_rested},
+                open_file::HOLE_BYTES_MIN,
+            },
+            sqlite::journal_files::is_journal_name,
             xattrs_len,
         },
-        tool_data,
     },
     data_dirs, paths,
 };
@@ -107,10 +111,10 @@ impl Prefetched {
     pub fn weight(&self) -> usize {
         let detail = match &self.detail {
             Detail::None => 0,
-            Detail::Directory(listed) => {
-                let names: usize = listed.names.iter().map(|name| name.len() + size_of::<u64>()).sum();
+            Detail::Directory(listed_dir) => {
+                let names: usize = listed_dir.names.iter().map(|name| name.len() + size_of::<u64>()).sum();
                 // The walk and the window each have the names.
-                DESCRIPTOR_WEIGHT + 2 * names + listed.opened.xattrs.as_deref().map_or(0, xattrs_len)
+                DESCRIPTOR_WEIGHT + 2 * names + listed_dir.opened.xattrs.as_deref().map_or(0, xattrs_len)
             }
             Detail::File(file) => file.copy.memory_bytes(),
             Detail::Link { target, xattrs } => target.0.len() + xattrs_len(xattrs),
@@ -134,22 +138,22 @@ impl Fetcher {
         if !self.may_stat(parent, name, &path) {
             return None;
         }
-        let began = self.clock.now();
+        let stat_time = self.clock.now();
         let metadata = self.latency.time(|| parent.directory.stat(name)).ok()?;
 
         let detail = match metadata.kind {
             _ if self.protected.of_entry(&*parent.directory, &path, &metadata).is_some() => None,
             Kind::Directory => self.list(parent, name, &path, &metadata),
-            Kind::File if parent.scope.reads_files => self.read(parent, name, &path, &metadata, began),
+            Kind::File if parent.scope.reads_files => self.read(parent, name, &path, &metadata, stat_time),
             Kind::Symlink => read_link(&*parent.directory, name),
             _ => None,
         };
         let listing = match &detail {
-            Some(Detail::Directory(listed)) if listed.is_queued => Some(Listing {
+            Some(Detail::Directory(listed_dir)) if listed_dir.is_queued => Some(Listing {
                 scope: parent.scope.clone(),
-                directory: listed.opened.directory.clone(),
+                directory: listed_dir.opened.directory.clone(),
                 path,
-                names: Arc::new(listed.names.clone()),
+                names: Arc::new(listed_dir.names.clone()),
                 planned: BTreeSet::new(),
             }),
             _ => None,
@@ -164,29 +168,30 @@ impl Fetcher {
             return false;
         }
         let scope = &parent.scope;
-        let cached_dir = || parent.directory.stat_cached(name).ok().filter(|found| found.kind == Kind::Directory);
+        let cached_dir = || parent.directory.stat_cached(name).ok().filter(|cached| cached.kind == Kind::Directory);
         let is_dir = || cached_dir().is_some();
-        let ignored = scope.ignore_files.iter().find_map(|file| file.decide(path, &is_dir));
-        if self.matcher.decide(path, &is_dir, &scope.sources, ignored).is_some_and(|pattern| !pattern.is_negated) {
+        let ignore_pattern = scope.ignore_files.iter().find_map(|file| file.decide(path, &is_dir));
+        if self.matcher.decide(path, &is_dir, &scope.sources, ignore_pattern).is_some_and(|pattern| !pattern.is_negated)
+        {
             return false;
         }
         let is_excluded_mount = self.matcher.any_rule_at(path, |rules| rules.one_file_system)
             && parent.names.may_be_directory(name.as_os())
-            && cached_dir().is_some_and(|found| found.device != scope.source_device);
+            && cached_dir().is_some_and(|cached| cached.device != scope.source_device);
         !is_excluded_mount
     }
 
     /// Opens and lists a subdirectory. Returns `None`, which leaves it to the walk, if it is a mount point or another
     /// tool's data, or if a call fails.
     fn list(&self, parent: &Listing, name: Name<'_>, path: &Path, metadata: &Metadata) -> Option<Detail> {
-        let here = &*parent.directory;
+        let parent_dir = &*parent.directory;
         let source = &parent.scope.sources.last()?.path;
         if metadata.device != parent.scope.device
-            || tool_data::exclusion(&self.matcher, source, here, path, metadata).is_some()
+            || tool_data::exclusion(&self.matcher, source, parent_dir, path, metadata).is_some()
         {
             return None;
         }
-        let opened = OpenDirectory::new(here, name, &self.latency).ok()?;
+        let opened = OpenDirectory::new(parent_dir, name, &self.latency).ok()?;
         // Opening may have triggered an automount.
         if opened.metadata.device != metadata.device {
             return None;
@@ -207,15 +212,15 @@ impl Fetcher {
         name: Name<'_>,
         path: &Path,
         metadata: &Metadata,
-        began: UnixMillis,
+        stat_time: UnixMillis,
     ) -> Option<Detail> {
-        let is_wanted = metadata.len < HOLE_BYTES_MIN
+        let is_eligible = metadata.len < HOLE_BYTES_MIN
             && metadata.links == 1
             && !metadata.is_cloud_only
-            && has_rested(metadata, TICK_MS, began)
+            && has_rested(metadata, TICK_MS, stat_time)
             && !is_journal_name(name.as_os().as_encoded_bytes())
             && !self.matcher.is_too_large(path, metadata.len);
-        if !is_wanted {
+        if !is_eligible {
             return None;
         }
         let mut file = self.latency.time(|| parent.directory.file(name)).ok()?;
@@ -224,9 +229,9 @@ impl Fetcher {
         let is_complete = bytes.len() as u64 == metadata.len;
         let copy = FileCopy::new(bytes, &*file, metadata);
 
-        let after = file.metadata().ok()?;
-        let is_intact = is_complete && is_same_version(metadata, &after);
-        is_intact.then(|| Detail::File(Box::new(SmallFile { copy, metadata: after, began })))
+        let metadata_after = file.metadata().ok()?;
+        let is_intact = is_complete && is_same_version(metadata, &metadata_after);
+        is_intact.then(|| Detail::File(Box::new(SmallFile { copy, metadata: metadata_after, began: stat_time })))
     }
 }
 

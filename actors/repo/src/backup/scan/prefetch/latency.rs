@@ -44,18 +44,18 @@ impl Latency {
 
     /// Makes one file system call, and records its duration.
     pub fn time<T>(&self, call: impl FnOnce() -> T) -> T {
-        let began = self.clock.monotonic();
+        let started_at = self.clock.monotonic();
         let result = call();
-        self.record(began, SLOW_CALL);
+        self.record(started_at, SLOW_CALL);
         result
     }
 
     /// Lists a directory of at most `count_max` names, and records the duration.
     pub fn sorted_names(&self, directory: &dyn Directory, count_max: usize) -> io::Result<Names> {
-        let began = self.clock.monotonic();
+        let started_at = self.clock.monotonic();
         let mut names = directory.names_up_to(count_max)?;
         let calls = u32::try_from(1 + names.len() / NAMES_PER_CALL).unwrap_or(u32::MAX);
-        self.record(began, SLOW_CALL * calls);
+        self.record(started_at, SLOW_CALL * calls);
         names.sort();
         Ok(names)
     }
@@ -70,12 +70,12 @@ impl Latency {
         self.score.load(Relaxed) == 0
     }
 
-    /// Raises the score if the call that started at `began` took at least `slow`, and lowers it otherwise. An update
-    /// that is lost between two threads does no harm.
-    fn record(&self, began: Duration, slow: Duration) {
-        let elapsed = self.clock.monotonic().saturating_sub(began);
+    /// Raises the score if the call that started at `started_at` took at least `slow_threshold`, and lowers it
+    /// otherwise. An update that is lost between two threads does no harm.
+    fn record(&self, started_at: Duration, slow_threshold: Duration) {
+        let elapsed = self.clock.monotonic().saturating_sub(started_at);
         let score = self.score.load(Relaxed);
-        let score = if elapsed >= slow {
+        let score = if elapsed >= slow_threshold {
             score + POINTS_MAX.min(elapsed.div_duration_f32(HANDOVER) as u32)
         } else {
             score.saturating_sub(1)

@@ -80,8 +80,8 @@ impl Window {
     /// Whether [`Self::claim`] would return a task.
     pub fn has_task(&self) -> bool {
         let Some((key, _)) = self.unclaimed.first_key_value() else { return false };
-        let later = || self.slots.range(key..).map(|(_, slot)| slot.weight).sum::<usize>();
-        self.weight < AHEAD_WEIGHT || self.weight - later() < AHEAD_WEIGHT
+        let weight_after_task = || self.slots.range(key..).map(|(_, slot)| slot.weight).sum::<usize>();
+        self.weight < AHEAD_WEIGHT || self.weight - weight_after_task() < AHEAD_WEIGHT
     }
 
     /// Claims the earliest entry, unless it is too far ahead.

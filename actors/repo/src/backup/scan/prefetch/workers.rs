@@ -1,7 +1,7 @@
-//! The jobs that fill the window.
+//! The workers that fill the window.
 //!
 //! Invariant: a worker never waits for the walk, and the walk waits only for a call that has begun. The walk therefore
-//! finishes with any number of threads, and also if jobs run inline.
+//! finishes with any number of threads, and also if workers run inline.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},

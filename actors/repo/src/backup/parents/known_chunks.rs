@@ -1,0 +1,110 @@
+//! Chunks that this client recognizes by the keys derived from their plaintext, without compressing and encrypting
+//! them.
+//!
+//! Invariant: the parent's file chunks are unconfirmed until the index has resolved them. Only this backup's chunks and
+//! the parent's tree nodes are trusted without a lookup.
+
+use std::{
+    borrow::Borrow,
+    collections::{BTreeSet, HashSet},
+    hash::{BuildHasherDefault, Hash, Hasher},
+    sync::{Mutex, PoisonError},
+};
+
+use probe::Limit;
+use protocol::{
+    format::chunk::{ChunkRef, MessageKey, Under},
+    limits,
+};
+
+use crate::keys::Keys;
+
+/// A chunk that was encrypted before.
+#[derive(Debug, Clone, Copy)]
+pub struct Known {
+    pub reference: ChunkRef,
+    /// Whether the index must still say that it is stored.
+    pub unconfirmed: bool,
+}
+
+/// A deterministic hasher that uses the first eight bytes of a key, which is already a keyed hash.
+#[derive(Default)]
+struct FirstWord(u64);
+
+impl Hasher for FirstWord {
+    fn finish(&self) -> u64 {
+        self.0
+    }
+    fn write(&mut self, bytes: &[u8]) {
+        if let Some(word) = bytes.first_chunk() {
+            self.0 = u64::from_le_bytes(*word);
+        }
+    }
+    fn write_usize(&mut self, _: usize) {}
+}
+
+/// A chunk that is identified by the key in its reference. A map would store the key twice.
+struct ByKey(Known);
+
+impl Borrow<MessageKey> for ByKey {
+    fn borrow(&self) -> &MessageKey {
+        &self.0.reference.key
+    }
+}
+
+impl Hash for ByKey {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.0.reference.key.hash(state);
+    }
+}
+
+impl PartialEq for ByKey {
+    fn eq(&self, other: &Self) -> bool {
+        self.0.reference.key == other.0.reference.key
+    }
+}
+
+impl Eq for ByKey {}
+
+/// Never iterated.
+type Half = HashSet<ByKey, BuildHasherDefault<FirstWord>>;
+
+/// A bounded map from keys to chunks. When the newer half is full, the older one is dropped.
+#[derive(Default)]
+pub struct KnownChunks {
+    halves: Mutex<[Half; 2]>,
+    /// The secrets under which the parents have stored the files that are read again.
+    secrets: Mutex<BTreeSet<Under>>,
+}
+
+impl KnownChunks {
+    pub fn get(&self, key: &MessageKey) -> Option<Known> {
+        let halves = self.halves.lock().unwrap_or_else(PoisonError::into_inner);
+        halves.iter().find_map(|half| half.get(key)).map(|chunk| chunk.0)
+    }
+
+    /// Notes the secret of a parent's chunk.
+    pub fn note_secret(&self, secret: Under) {
+        self.secrets.lock().unwrap_or_else(PoisonError::into_inner).insert(secret);
+    }
+
+    /// Whether a parent has this plaintext under an earlier secret than `secret`, from before a rotation.
+    pub fn had_before_rotation(&self, keys: &Keys, secret: Under, plaintext: &[u8]) -> bool {
+        let secrets = self.secrets.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let is_earlier =
+            |other: &Under| std::mem::discriminant(other) == std::mem::discriminant(&secret) && *other < secret;
+        let mut earlier_keys = secrets.into_iter().filter(is_earlier).filter_map(|other| keys.chunk_key(other).ok());
+        earlier_keys.any(|key| self.get(&key.of(plaintext)).is_some())
+    }
+
+    /// Remembers a chunk. If it is unconfirmed, the index must confirm that it is stored before it is reused.
+    pub fn insert(&self, reference: ChunkRef, is_unconfirmed: bool) {
+        let mut halves = self.halves.lock().unwrap_or_else(PoisonError::into_inner);
+        let [newer, older] = &mut *halves;
+        if newer.len() >= probe::limit(Limit::KnownChunks, limits::KNOWN_CHUNKS_MAX) / 2 {
+            std::mem::swap(newer, older);
+            newer.clear();
+        }
+        newer.replace(ByKey(Known { reference, unconfirmed: is_unconfirmed }));
+    }
+}

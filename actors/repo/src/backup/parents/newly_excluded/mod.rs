@@ -1,0 +1,183 @@
+//! Measures the part of the last complete snapshot that a change of the policy excludes, so that it counts as no loss.
+//!
+//! Invariant: the result depends only on the signed policy and on that snapshot. Ignore files and markers count as the
+//! snapshot has them, because malware can supply new ones.
+
+mod amount;
+mod rules;
+
+use std::sync::Arc;
+
+use protocol::{
+    format::{
+        manifest::ExcludedFiles,
+        tree::{Directory, Entry, Names, What},
+    },
+    limits,
+    path::PathBuf,
+    replicated::Excluded,
+};
+
+use self::{
+    amount::Amount,
+    rules::{NewRules, Scope},
+};
+use crate::{
+    backup::{BackupJob, rules::Rules, scan::coverage_digest},
+    context::Context,
+    error::{Kind, RepoError},
+    index::Segments,
+    paths,
+    view::{View, snapshot::Snapshot},
+};
+
+/// The last complete snapshot of a backup's series, as far as exclusions concern it.
+#[derive(Default)]
+pub struct Predecessor {
+    excluded_files: ExcludedFiles,
+    /// The snapshot and the revision of the policy, if the exclusions have changed since.
+    changed: Option<(Box<Snapshot>, u64)>,
+}
+
+impl Predecessor {
+    pub fn new(snapshot: Option<Box<Snapshot>>, rules: &Rules) -> Self {
+        let Some(snapshot) = snapshot else { return Self::default() };
+        let excluded_files = snapshot.manifest.excluded_files();
+        let changed = match rules.policy_revision {
+            Some(revision) if !rules.are_those_of(&snapshot.manifest) => Some((snapshot, revision)),
+            _ => None,
+        };
+        Self { excluded_files, changed }
+    }
+
+    /// The newly excluded part, and the files that the series has lost in this way so far.
+    pub async fn excluded(
+        &self,
+        context: &Context,
+        run: &BackupJob,
+    ) -> Result<(Option<Excluded>, ExcludedFiles), RepoError> {
+        let (snapshot, revision) = match &self.changed {
+            // Exclusions do not apply to a stream.
+            Some(changed) if run.stream.is_none() => changed,
+            _ => return Ok((None, self.excluded_files)),
+        };
+        let view = Arc::new(View::new(context.clone(), Segments::of_view(&run.lease.view)));
+        let rules = NewRules::new(context, run, snapshot).await?;
+        let mut walk = Walk {
+            view,
+            rules,
+            amount: Amount::default(),
+            mounts: mounts(context, snapshot),
+            excluded_mounts: Vec::new(),
+        };
+        walk.run(snapshot).await?;
+
+        let Walk { view, amount: excluded_size, excluded_mounts: mounts, .. } = walk;
+        let (data, nodes, files) = excluded_size.finish(&view).await?;
+        let excluded = Excluded { base: snapshot.commit.sequence, revision: *revision, data, nodes, mounts };
+        let is_empty = data.chunks == 0 && nodes.bytes == 0 && excluded.mounts.is_empty();
+        let series_total = ExcludedFiles {
+            files: self.excluded_files.files.saturating_add(files.files),
+            bytes: self.excluded_files.bytes.saturating_add(files.bytes),
+        };
+        Ok(((!is_empty).then_some(excluded), series_total))
+    }
+}
+
+/// The mount points that a snapshot's coverage names, each with its digest.
+fn mounts(context: &Context, snapshot: &Snapshot) -> Vec<(PathBuf, u64)> {
+    let mounted_digests = snapshot.commit.coverage().mounted;
+    let volumes = snapshot.manifest.volumes.iter().map(|path| PathBuf::from(paths::os(path)));
+    let with_digests = volumes.map(|path| {
+        let digest = coverage_digest(&context.keys, &path);
+        (path, digest)
+    });
+    with_digests.filter(|(_, digest)| mounted_digests.contains(digest)).collect()
+}
+
+/// A directory whose remaining nodes and entries are still to be visited. The next of each is the last.
+struct Frame {
+    scope: Scope,
+    branches: Directory,
+    subdirectories: Vec<(Entry, bool)>,
+}
+
+struct Walk {
+    view: Arc<View>,
+    rules: NewRules,
+    amount: Amount,
+    /// The mount points that are not known to be excluded yet.
+    mounts: Vec<(PathBuf, u64)>,
+    excluded_mounts: Vec<u64>,
+}
+
+impl Walk {
+    async fn run(&mut self, snapshot: &Snapshot) -> Result<(), RepoError> {
+        let root = self.enter(&Scope::default(), "/".into(), &snapshot.manifest.root, false).await?;
+        let mut stack = vec![root];
+        loop {
+            let depth = stack.len();
+            let Some(frame) = stack.last_mut() else { return Ok(()) };
+            if let Some((entry, is_excluded)) = frame.subdirectories.pop() {
+                let path = paths::join(&frame.scope.path, &entry.name);
+                if depth < limits::TREE_DEPTH_MAX {
+                    let child_frame = self.enter(&frame.scope, path, &entry, is_excluded).await?;
+                    stack.push(child_frame);
+                }
+            } else if frame.branches.is_empty() {
+                stack.pop();
+            } else {
+                self.visit_node(frame).await?;
+            }
+        }
+    }
+
+    async fn enter(
+        &mut self,
+        parent_scope: &Scope,
+        path: PathBuf,
+        entry: &Entry,
+        is_excluded: bool,
+    ) -> Result<Frame, RepoError> {
+        let mut branches = if let What::Directory { content } = &entry.what { content.clone() } else { Vec::new() };
+        branches.reverse();
+        let scope = self.rules.enter(&self.view, parent_scope, path, entry, is_excluded).await?;
+        if scope.excludes_contents {
+            let mounts_here = self.mounts.extract_if(.., |(mount, _)| *mount == scope.path);
+            self.excluded_mounts.extend(mounts_here.map(|(_, digest)| digest));
+        }
+        Ok(Frame { scope, branches, subdirectories: Vec::new() })
+    }
+
+    /// Counts the excluded entries of a directory's next node.
+    async fn visit_node(&mut self, frame: &mut Frame) -> Result<(), RepoError> {
+        let Some(branch) = frame.branches.pop() else { return Ok(()) };
+        let Some(names) = unless_damaged(self.view.trees.names(&branch).await)? else { return Ok(()) };
+        let entries = match names {
+            Names::Entries(entries) => entries,
+            Names::Branches(child_branches) => {
+                frame.branches.extend(child_branches.into_iter().rev());
+                return Ok(());
+            }
+        };
+
+        let marked_entries = entries.into_iter().map(|entry| {
+            let is_excluded = self.rules.excludes(&frame.scope, &entry);
+            (entry, is_excluded)
+        });
+        let mut marked_entries: Vec<(Entry, bool)> = marked_entries.collect();
+        self.amount.add_node(&self.view, &branch.node, &marked_entries).await?;
+        marked_entries.retain(|(entry, _)| matches!(entry.what, What::Directory { .. }));
+        marked_entries.reverse();
+        frame.subdirectories = marked_entries;
+        Ok(())
+    }
+}
+
+/// Turns damaged or missing data into `None`. It then counts as not excluded, which can only keep more snapshots.
+fn unless_damaged<T>(result: Result<T, RepoError>) -> Result<Option<T>, RepoError> {
+    match result {
+        Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => Ok(None),
+        result => result.map(Some),
+    }
+}

@@ -1,0 +1,60 @@
+//! Tells encrypted files from compressed ones by their start, for the count that can cause a hold.
+
+use std::ops::Range;
+
+/// The bytes that are examined. They follow the header that most encrypting programs write.
+const WINDOW: Range<usize> = 256..512;
+/// Random bytes have 162 different values in the window, and almost never fewer than this. Text has under 100.
+const RANDOM_VALUES_MIN: usize = 140;
+
+/// The starts of common formats whose content looks random as well.
+const SIGNATURES: [&[u8]; 33] = [
+    // gzip, zlib, Zstandard, xz, bzip2, LZ4, Firefox's LZ4 and Snappy
+    b"\x1f\x8b\x08",
+    b"\x78\x01",
+    b"\x78\x5e",
+    b"\x78\x9c",
+    b"\x78\xda",
+    b"\x28\xb5\x2f\xfd",
+    b"\xfd7zXZ",
+    b"BZh",
+    b"\x04\x22\x4d\x18",
+    b"mozLz4",
+    b"\xff\x06\0\0sNaPpY",
+    // Archives, packages, Git's packs and indexes, and the entries of Chromium's caches
+    b"PK",
+    b"7z\xbc\xaf",
+    b"Rar!",
+    b"MSCF",
+    b"!<arch>",
+    b"PACK",
+    b"\xfftOc",
+    b"\x30\x5c\x72\xa7",
+    // Pictures, documents and fonts
+    b"\xff\xd8\xff",
+    b"\x89PNG",
+    b"GIF8",
+    b"II*\0",
+    b"MM\0*",
+    b"%PDF",
+    b"wOF",
+    // Sound and video. MP4, HEIF and AVIF begin with the length of a short box.
+    b"RIFF",
+    b"OggS",
+    b"fLaC",
+    b"ID3",
+    b"\xff\xfb",
+    b"\x1a\x45\xdf\xa3",
+    b"\0\0\0",
+];
+
+/// Whether a file that starts with this chunk looks encrypted.
+pub(super) fn looks_encrypted(first_chunk: &[u8]) -> bool {
+    let Some(window) = first_chunk.get(WINDOW) else { return false };
+    let mut is_present = [false; 256];
+    for byte in window.iter() {
+        is_present[usize::from(*byte)] = true;
+    }
+    let distinct_values = is_present.into_iter().filter(|is_present| *is_present).count();
+    distinct_values >= RANDOM_VALUES_MIN && !SIGNATURES.iter().any(|signature| first_chunk.starts_with(signature))
+}

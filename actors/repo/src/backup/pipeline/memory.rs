@@ -1,0 +1,64 @@
+//! The memory budget and buffers for file contents in the pipeline. They outlive a lease, along with their contents.
+
+use std::sync::Arc;
+
+use protocol::limits;
+
+use crate::{buffers::Buffers, window::Credit};
+
+/// The free buffers that each of the two pools keeps.
+const BUFFERS_KEPT: usize = 1;
+/// The part of the budget that is set aside for what has no credit: the free buffers, and the scratch space of the
+/// encrypting actors.
+const REUSED_BYTES: usize = 8 * limits::BATCH_BYTES;
+/// A machine with at most this much memory makes packs of half the size, at the cost of twice as many uploads. Smaller
+/// ones would be taken for packs of trees.
+const SMALL_MACHINE_BYTES: u64 = 512 << 20;
+/// The credit beside three data packs. It covers a batch of the largest chunks with its ciphertext.
+const BATCH_CREDIT_BYTES: usize = 2 * limits::CHUNK_BYTES_MAX;
+
+/// The memory budget and the buffer pools.
+#[derive(Clone)]
+pub struct Memory {
+    pub(crate) credit: Arc<Credit>,
+    /// The size at which a data pack is closed.
+    pub pack_bytes: usize,
+    /// Buffers for plaintext.
+    pub buffers: Arc<Buffers>,
+    /// Buffers for ciphertext.
+    pub encrypted_buffers: Arc<Buffers>,
+}
+
+impl Memory {
+    /// Starts with credit for three packs, because the window cannot tell with fewer whether more uploads would help.
+    /// Except on a small machine, further uploads can raise the budget to `bytes_max`.
+    pub fn new(bytes_max: usize, machine_bytes: u64) -> Self {
+        let is_small = machine_bytes <= SMALL_MACHINE_BYTES;
+        let pack_bytes = if is_small { limits::PACK_BYTES_TARGET / 2 } else { limits::PACK_BYTES_TARGET };
+        let initial_credit = 3 * pack_bytes + BATCH_CREDIT_BYTES;
+        let credit_max = if is_small { initial_credit } else { bytes_max - REUSED_BYTES };
+
+        let buffers = || Arc::new(Buffers::new(BUFFERS_KEPT));
+        Self {
+            credit: Credit::new(initial_credit, credit_max),
+            pack_bytes,
+            buffers: buffers(),
+            encrypted_buffers: buffers(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn small_machine_keeps_to_smaller_packs_and_less_credit() {
+        for (machine_mib, pack_mib, credit_mib) in [(256, 8, 40), (768, 16, 64)] {
+            let memory = Memory::new(limits::MEMORY_BYTES_MIN, machine_mib << 20);
+            memory.credit.cover(limits::TRANSFERS_MAX, memory.pack_bytes);
+            assert_eq!(memory.pack_bytes, pack_mib << 20);
+            assert_eq!(memory.credit.permits.available_permits(), credit_mib << 20);
+        }
+    }
+}

@@ -1,0 +1,51 @@
+//! Tells whether a backup reaches a path that lies within one of its sources.
+
+use env::{Files, files::Kind};
+use protocol::path::{Path, PathBuf};
+
+use super::{Rules, decide_within, matcher::Matcher, rule_files::IgnoreFile};
+
+impl Rules {
+    /// Whether a backup of `sources` stores all that a backup of `path` would store. The answer errs towards no: any
+    /// ignore file or marker on the way counts as an exclusion, whatever it contains. Blocks.
+    pub fn reaches(&self, files: &dyn Files, sources: &[PathBuf], path: &Path) -> bool {
+        let mut containing_sources = sources.iter().filter(|source| path.starts_with(source)).peekable();
+        if containing_sources.peek().is_none() {
+            return false;
+        }
+        let rules = Self { ignores_case: files.system().ignores_case(), ..self.clone() };
+        let Ok(matcher) = Matcher::new(&rules) else { return false };
+        containing_sources.any(|source| reaches_from(files, &matcher, source, path) == Some(true))
+    }
+}
+
+/// Whether a walk from `source` certainly stores `path`. Returns `None` if something on the way cannot be examined.
+fn reaches_from(files: &dyn Files, matcher: &Matcher, source: &Path, path: &Path) -> Option<bool> {
+    // Patterns come first, because an excluded mount may hang.
+    let is_excluded = |is_dir| decide_within(matcher, source, path, is_dir).is_some_and(|pattern| !pattern.is_negated);
+    if is_excluded(true) || is_excluded(false) {
+        return Some(false);
+    }
+
+    let source_device = files.stat(source).ok()?.device;
+    for ancestor in path.ancestors().take_while(|ancestor| ancestor.starts_with(source)) {
+        let metadata = files.stat(ancestor).ok()?;
+        let is_dir = metadata.kind == Kind::Directory;
+        if is_dir && metadata.device != source_device && matcher.any_rule_at(ancestor, |rules| rules.one_file_system) {
+            return Some(false);
+        }
+        let is_blocked = if ancestor == path {
+            // A device is read only as a source.
+            !is_dir && (metadata.kind != Kind::File || matcher.is_too_large(path, metadata.len))
+        } else {
+            let mut rule_files = IgnoreFile::names(matcher, ancestor);
+            rule_files.extend(matcher.markers(ancestor).map(ToOwned::to_owned));
+            let is_virtual = || files.directory(ancestor).and_then(|directory| directory.is_virtual()).unwrap_or(true);
+            !is_dir || is_virtual() || rule_files.iter().any(|name| files.stat(&ancestor.join(name)).is_ok())
+        };
+        if is_blocked {
+            return Some(false);
+        }
+    }
+    Some(true)
+}

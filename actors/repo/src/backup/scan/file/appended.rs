@@ -1,0 +1,75 @@
+//! Verifies that a file that grew while it was read, such as a log, was only appended to.
+//!
+//! Growth alone proves nothing, because a database grows and is rewritten at the same time. The bytes are therefore
+//! hashed while they are read, and read once more afterwards. If both readings agree, the stored content is exactly
+//! what the start of the file was between them.
+
+use std::io;
+
+use env::files::SourceFile;
+
+/// The number of bytes that one call of [`Verification::step`] reads.
+const STEP_BYTES: usize = 1 << 20;
+/// The total length of holes above which a file is not verified, because holes are hashed as zeros.
+const HOLES_BYTES_MAX: u64 = 4 << 30;
+
+/// The hash of the first reading of a file.
+#[derive(Default)]
+pub struct Digest {
+    hasher: blake3::Hasher,
+    holes: u64,
+}
+
+impl Digest {
+    /// Adds the next bytes.
+    pub fn add(&mut self, bytes: &[u8]) {
+        self.hasher.update(bytes);
+    }
+
+    /// Adds a hole. Returns false if the file has too many holes to be verified.
+    pub fn add_hole(&mut self, len: u64) -> bool {
+        self.holes = self.holes.saturating_add(len);
+        self.holes <= HOLES_BYTES_MAX && io::copy(&mut io::Read::take(io::repeat(0), len), &mut self.hasher).is_ok()
+    }
+
+    /// Starts the second reading.
+    pub fn verify(&self, file: &mut dyn SourceFile) -> Verification {
+        file.seek(0);
+        let first_hash = self.hasher.finalize();
+        let remaining_bytes = self.hasher.count();
+        Verification {
+            expected: first_hash,
+            left: remaining_bytes,
+            hasher: blake3::Hasher::new(),
+            buffer: vec![0; STEP_BYTES],
+        }
+    }
+}
+
+/// The second reading of a file.
+pub struct Verification {
+    expected: blake3::Hash,
+    left: u64,
+    hasher: blake3::Hasher,
+    buffer: Vec<u8>,
+}
+
+impl Verification {
+    /// Reads the next part of the file. Returns `None` while more remains, and then whether both readings agree. A read
+    /// error or an early end counts as a difference.
+    pub fn step(&mut self, file: &mut dyn SourceFile) -> Option<bool> {
+        if self.left == 0 {
+            return Some(self.hasher.finalize() == self.expected);
+        }
+        let read_len = usize::try_from(self.left).unwrap_or(STEP_BYTES).min(STEP_BYTES);
+        match file.read(&mut self.buffer[..read_len]) {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Ok(0) | Err(_) => return Some(false),
+            Ok(len) => {
+                self.hasher.update(&self.buffer[..len]);
+                self.left -= len as u64;
+            }
+        }
+        None
+    }
+}

@@ -1,0 +1,90 @@
+//! Detects files that could change after they were read without any change to their timestamps.
+//!
+//! The next backup relies on timestamps, which can miss changes. Two changes within one clock tick share a timestamp. A
+//! write through a shared mmap updates it only if the page was clean, so later writes go unnoticed until write-back.
+//! Linux writes back after 30 seconds by default, and after ten minutes in laptop mode.
+//!
+//! Invariant: a file is settled only if it last changed some time before it was opened, and no visible process had a
+//! writable mapping of it. The first write through a later mapping updates the timestamps.
+//!
+//! Sparse files need a longer delay: OpenZFS before 2.2.2 can briefly report new data as a hole, and its compression
+//! can make any file appear sparse.
+//!
+//! Not covered: mappings of invisible processes (other users' without root, or other machines' on a network file
+//! system), in-memory file systems, and systems that keep pages dirty for more than an hour.
+
+use std::collections::BTreeSet;
+
+use env::{Clock, Files, files::Metadata};
+use protocol::time::UnixMillis;
+
+/// A file that changed less than this before it was read may change again within the tick.
+pub const TICK_MS: u64 = 2000;
+/// The delay after which holes are reported reliably. ZFS needs 5 s by default.
+const HOLES_MS: u64 = 60_000;
+/// The delay after which all dirty pages are assumed to be written back.
+const WRITTEN_MS: u64 = 3600 * 1000;
+/// The minimum interval between samples of the mappings.
+const RESAMPLE_MS: u64 = 10_000;
+
+/// Caches the latest sample of memory mappings.
+#[derive(Default)]
+pub struct Settling {
+    last_sample: Option<MapsSample>,
+}
+
+/// The inodes that were mapped for writing at one time.
+struct MapsSample {
+    at: UnixMillis,
+    /// `None` if they could not be determined.
+    mapped: Option<BTreeSet<u64>>,
+}
+
+impl Settling {
+    /// Samples the mappings if a newly opened file cannot be judged without a new sample, and returns whether it did.
+    /// That takes long on a busy machine, so the caller must then get the time and the metadata again.
+    pub fn sample(&mut self, files: &dyn Files, clock: &dyn Clock, metadata: &Metadata, stat_time: UnixMillis) -> bool {
+        let is_stale = |sample: &MapsSample| {
+            let age = stat_time.0.checked_sub(sample.at.0);
+            // A sample from the future means that the clock was set back.
+            age.is_none_or(|age| age >= RESAMPLE_MS && !has_rested(metadata, TICK_MS, sample.at))
+        };
+        let needs_sample =
+            settled_by_age(files, metadata, stat_time).is_none() && self.last_sample.as_ref().is_none_or(is_stale);
+        if needs_sample {
+            // Take the time first, so that a mapping created during the scan counts as later.
+            let sampled_at = clock.now();
+            self.last_sample = Some(MapsSample { at: sampled_at, mapped: files.mapped() });
+        }
+        needs_sample
+    }
+
+    /// Whether any later change to a file will show in its timestamps. `stat_time` precedes the call that gave
+    /// `metadata`. This makes no system call.
+    pub fn is_settled(&self, files: &dyn Files, metadata: &Metadata, stat_time: UnixMillis) -> bool {
+        let shows_no_mapping = |sample: &MapsSample| {
+            sample.at <= stat_time
+                && has_rested(metadata, TICK_MS, sample.at)
+                && sample.mapped.as_ref().is_some_and(|mapped| !mapped.contains(&metadata.inode))
+        };
+        settled_by_age(files, metadata, stat_time)
+            .unwrap_or_else(|| self.last_sample.as_ref().is_some_and(shows_no_mapping))
+    }
+}
+
+/// Whether a file is settled, or `None` if that depends on the mappings.
+fn settled_by_age(files: &dyn Files, metadata: &Metadata, stat_time: UnixMillis) -> Option<bool> {
+    // A snapshot has the content of its own time, however much later it is read.
+    let content_time = files.snapshot_time().map_or(stat_time, |snapshot_time| snapshot_time.min(stat_time));
+    let delay_ms = if metadata.allocated < metadata.len { HOLES_MS } else { TICK_MS };
+    if !has_rested(metadata, delay_ms, content_time) {
+        return Some(false);
+    }
+    has_rested(metadata, WRITTEN_MS, content_time).then_some(true)
+}
+
+/// Whether a file last changed at least `delay_ms` before `until`.
+pub fn has_rested(metadata: &Metadata, delay_ms: u64, until: UnixMillis) -> bool {
+    let changed_ms = i128::from(metadata.ctime.secs) * 1000 + i128::from(metadata.ctime.nanos / 1_000_000);
+    changed_ms + i128::from(delay_ms) <= i128::from(until.0)
+}

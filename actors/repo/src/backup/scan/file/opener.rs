@@ -1,0 +1,81 @@
+//! Opens the files of the current directory, and judges whether each is settled: whether any later change will show in
+//! its timestamps.
+
+use std::{io, sync::Arc};
+
+use env::{Clock, Files, files::Metadata};
+use protocol::{codec::blob::Blob, limits, path::Path, time::UnixMillis};
+
+use super::{mapped_files::Settling, open_file::Open};
+use crate::{
+    backup::scan::{directory::DirectoryStack, exclusions::WalkRules, prefetch::latency::Latency},
+    paths,
+};
+
+/// A file that changed less than this before it was opened is expected to change again.
+const BUSY_SECS: i64 = 5;
+
+/// Opens files for reading.
+pub struct FileOpener {
+    files: Arc<dyn Files>,
+    clock: Arc<dyn Clock>,
+    latency: Arc<Latency>,
+    mappings: Settling,
+    is_dry_run: bool,
+}
+
+impl FileOpener {
+    pub fn new(files: Arc<dyn Files>, clock: Arc<dyn Clock>, latency: Arc<Latency>, is_dry_run: bool) -> Self {
+        Self { files, clock, latency, mappings: Settling::default(), is_dry_run }
+    }
+
+    pub fn now(&self) -> UnixMillis {
+        self.clock.now()
+    }
+
+    /// Whether any later change to a file will show in its timestamps. `stat_time` precedes the call that gave
+    /// `metadata`.
+    pub fn is_settled(&self, metadata: &Metadata, stat_time: UnixMillis) -> bool {
+        self.mappings.is_settled(&*self.files, metadata, stat_time)
+    }
+
+    /// Whether a file has changed so recently that it is expected to change again.
+    pub fn is_busy(&self, metadata: &Metadata) -> bool {
+        metadata.ctime.secs.saturating_add(BUSY_SECS) >= (self.clock.now().0 / 1000).cast_signed()
+    }
+
+    /// Opens a file of the current directory, or the device that it names. Nothing slow follows the last `stat`.
+    pub fn open(&mut self, path: &Path, name: &Blob, stack: &DirectoryStack, rules: &WalkRules) -> io::Result<Open> {
+        let mut stat_time = self.clock.now();
+        let is_device = rules.is_device_source(path);
+        let file = if is_device {
+            self.files.block_device(path)?
+        } else {
+            self.latency.time(|| stack.current_dir()?.file(paths::name(name)?))?
+        };
+        let mut metadata = file.metadata()?;
+        // The times of a device node do not follow its content.
+        let may_settle = !is_device && !self.is_dry_run;
+        if may_settle && self.mappings.sample(&*self.files, &*self.clock, &metadata, stat_time) {
+            // Sampling the memory mappings takes long on a busy machine, so the metadata may be out of date.
+            stat_time = self.clock.now();
+            metadata = file.metadata()?;
+        }
+        if metadata.len > limits::FILE_BYTES_MAX {
+            return Err(io::Error::other("it exceeds the maximum file size"));
+        }
+        let is_settled = may_settle && self.is_settled(&metadata, stat_time);
+        Ok(Open::new(path.into(), name.clone(), file, metadata, is_settled))
+    }
+
+    /// Opens a reflink copy of a file, if file system snapshots were asked for and its file system can make one.
+    pub fn open_reflink_copy(&self, path: &Path, name: &Blob, stack: &DirectoryStack) -> Option<Open> {
+        self.files.snapshot_time()?;
+        let file = stack.current_dir().and_then(|directory| directory.clone_file(paths::name(name)?)).ok()?;
+        let metadata = file.metadata().ok().filter(|metadata| metadata.len <= limits::FILE_BYTES_MAX)?;
+        let mut copy = Open::new(path.into(), name.clone(), file, metadata, false);
+        copy.is_clone = true;
+        copy.retries_left = 0;
+        Some(copy)
+    }
+}

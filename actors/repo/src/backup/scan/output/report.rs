@@ -1,0 +1,106 @@
+//! Collects what the walk has to say about the names that it did not store: problems, counts and warnings.
+//!
+//! Problems and counts travel with the next batch, so that a commit has exactly those of the entries in it.
+
+use std::{io, sync::Arc};
+
+use env::files::Xattr;
+use protocol::path::Path;
+
+use super::dry_run::{Dry, DryRunOutcome};
+use crate::{
+    backup::{
+        pipeline::batch::{Batch, Item, Skipped},
+        scan::describe,
+    },
+    problems::Problems,
+    progress::Progress,
+};
+
+/// The reports since the last batch.
+pub struct WalkReport {
+    progress: Arc<Progress>,
+    problems: Problems,
+    skipped: Skipped,
+    dry_run: Option<Dry>,
+}
+
+impl WalkReport {
+    pub fn new(progress: Arc<Progress>, dry_run: Option<Dry>) -> Self {
+        Self { progress, problems: Problems::default(), skipped: Skipped::default(), dry_run }
+    }
+
+    pub fn progress(&self) -> &Progress {
+        &self.progress
+    }
+
+    /// Records a path that was not backed up properly. Unlike a warning, a problem is stored in the snapshot.
+    pub fn add_problem(&mut self, path: &Path, reason: impl Into<String>) {
+        self.problems.add(path, reason);
+        self.progress.problems.add(1);
+    }
+
+    pub fn warn(&self, warning: String) {
+        self.progress.warn(warning);
+    }
+
+    /// Returns the extended attributes. A read error is reported, but the entry is still backed up.
+    pub fn xattrs_or_problem(&mut self, path: &Path, read_result: io::Result<Vec<Xattr>>) -> Vec<Xattr> {
+        read_result.unwrap_or_else(|error| {
+            self.add_problem(path, format!("its extended attributes were not backed up: {}", describe(&error)));
+            Vec::new()
+        })
+    }
+
+    pub fn count_excluded(&mut self, count: u64) {
+        self.skipped.excluded += count;
+    }
+
+    /// Counts names that were deleted after their directory was listed.
+    pub fn count_vanished(&mut self, count: u64) {
+        self.skipped.vanished += count;
+    }
+
+    pub fn count_cloud_only(&mut self, count: u64) {
+        self.skipped.cloud_only += count;
+    }
+
+    pub fn count_kept_cloud_file(&mut self) {
+        self.skipped.cloud_kept += 1;
+    }
+
+    /// Counts a problem about a path that an earlier backup has read, and that was not deleted.
+    pub fn count_lapse(&mut self) {
+        self.skipped.shortfall.lapsed += 1;
+    }
+
+    pub fn count_kept_unreadable_file(&mut self) {
+        self.skipped.shortfall.kept_files += 1;
+    }
+
+    /// Counts an unread file that the problem of its directory or database covers.
+    pub fn count_unnamed_file(&mut self) {
+        self.skipped.shortfall.unnamed_files += 1;
+    }
+
+    /// Moves the problems and counts into a finished batch.
+    pub fn move_into(&mut self, batch: &mut Batch) {
+        batch.problems = std::mem::take(&mut self.problems);
+        if self.skipped != Skipped::default() {
+            batch.items.push(Item::Skipped(std::mem::take(&mut self.skipped)));
+        }
+    }
+
+    pub fn is_dry_run(&self) -> bool {
+        self.dry_run.is_some()
+    }
+
+    /// The listing to which a dry run adds each path. `None` in a real backup.
+    pub fn dry_run(&mut self) -> Option<&mut Dry> {
+        self.dry_run.as_mut()
+    }
+
+    pub fn into_dry_run_outcome(self) -> DryRunOutcome {
+        self.dry_run.map(Dry::into_outcome).unwrap_or_default()
+    }
+}

@@ -1,0 +1,276 @@
+//! Opens, enters and leaves the directories of the walk.
+
+use std::{io, sync::Arc};
+
+use env::files::{Directory, Metadata, Names, is_cloud_only};
+use protocol::{
+    codec::blob::Blob,
+    format::{
+        manifest::Omissions,
+        tree::{Attributes, Entry, What},
+    },
+    path::{Path, PathBuf},
+    system::System,
+};
+
+use super::Scanner;
+use crate::{
+    backup::{
+        pipeline::batch::Item,
+        scan::{
+            describe,
+            directory::{
+                OpenDirectory, UNREACHABLE,
+                frame::{Frame, Waiting},
+                locked::{count_locked_files, is_fscrypt_locked},
+            },
+            exclusions::OTHER_FILE_SYSTEM,
+            is_directory,
+            prefetch::fetch::Detail,
+            xattrs_len,
+        },
+        sources::plan::Plan,
+    },
+    paths,
+};
+
+const LOCKED: &str = "it is encrypted and locked";
+
+impl Scanner {
+    /// Opens, lists and enters a subdirectory.
+    pub(super) fn directory(
+        &mut self,
+        current_dir: &dyn Directory,
+        path: PathBuf,
+        name: Blob,
+        source_tree: Plan,
+        parent_entries: Vec<Entry>,
+        prefetched: Detail,
+    ) {
+        if !self.stack.check_nesting_limits(&path, &mut self.report) {
+            return;
+        }
+
+        let (open_result, prefetched_names, is_queued) = match prefetched {
+            Detail::Directory(listing) => (Ok(listing.opened), Some(listing.names), listing.is_queued),
+            _ => {
+                let latency = self.prefetch.latency();
+                (paths::name(&name).and_then(|name| OpenDirectory::new(current_dir, name, latency)), None, false)
+            }
+        };
+        let OpenDirectory { directory, metadata, flags, xattrs } = match open_result {
+            Ok(opened) => opened,
+            Err(error) => return self.unopened(path, name, source_tree, parent_entries, &error),
+        };
+
+        let is_source = self.rules.innermost_source().is_some_and(|source| source.depth == self.stack.depth() + 1);
+        if is_source {
+            // Opening triggers an automount but stat does not, so the device may have changed.
+            self.rules.set_source_device(metadata.device);
+        }
+
+        let system = self.stack.system();
+        let listing_result = match self.list(&path, &*directory, &metadata, prefetched_names) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound || is_cloud_only(&error) => {
+                return self.unopened(path, name, source_tree, parent_entries, &error);
+            }
+            Err(error) => Err(describe(&error)),
+            Ok((names, true)) if is_fscrypt_locked(system, &*directory, flags, &names, &parent_entries) => {
+                Err(LOCKED.into())
+            }
+            Ok(listing) => Ok(listing),
+        };
+        let is_listed = listing_result.is_ok();
+        let (names, has_all_names) = match listing_result {
+            Ok(listing) => listing,
+            Err(reason) if self.keep_directory(&path, &source_tree, &parent_entries, &reason) => return,
+            Err(reason) => {
+                if reason == LOCKED {
+                    count_locked_files(&*directory, &mut self.report, &self.wind_up);
+                }
+                self.report
+                    .add_problem(&path, format!("cannot list the directory, so nothing in it is backed up: {reason}"));
+                (Names::default(), false)
+            }
+        };
+        if is_listed && !has_all_names {
+            self.lapses.note_excluded_contents(&path, &parent_entries);
+        }
+        if has_all_names && (!names.is_empty() || self.coverage.expects_mount_at(&path)) {
+            self.coverage.record_if_mount_point(current_dir, &path, &metadata, &self.volumes, &self.rules);
+        }
+
+        let attributes = self.attributes_at(&path, &metadata);
+        let is_emptied = names.is_empty() && self.is_unexpectedly_empty(&path, &attributes, &parent_entries, is_source);
+        if is_emptied {
+            self.coverage.record_missing(&path);
+        }
+        // A directory that cannot be listed has been reported already.
+        if is_emptied && is_listed {
+            let remedy = if is_source { "remove it from the sources" } else { "run `touch` on it" };
+            self.report.add_problem(
+                &path,
+                format!(
+                    "it is empty but was not empty before; check that its disk is mounted. If it is meant to be \
+                     empty, {remedy}"
+                ),
+            );
+        }
+
+        let xattrs = self.report.xattrs_or_problem(&path, xattrs);
+        // Windows marks the root of a drive as hidden, which would hide the directory to which it is restored.
+        let flags = if system == System::Windows && self.stack.depth() == 1 { 0 } else { flags };
+        let entry =
+            Entry { name, attributes, unsettled: is_emptied, xattrs, ..Entry::default() }.with_flags(system, flags);
+        self.enter(path, Some(directory), entry, Waiting::listed(names, source_tree.names), parent_entries);
+        if !has_all_names || is_emptied {
+            self.stack.mark_omissions_unknown();
+        }
+        if has_all_names {
+            self.moves.watch_current_directory(&metadata, &mut self.stack);
+            // The prefetcher would not know which names of a data directory are withheld.
+            if !self.stack.recognize_data_dir() {
+                self.prefetch.allow_in_current_directory(metadata.device, is_queued, &mut self.stack, &self.rules);
+            }
+        }
+    }
+
+    /// The sorted names to visit in the directory that the walk is about to enter, and whether no rule hides others.
+    pub(super) fn list(
+        &mut self,
+        path: &Path,
+        directory: &dyn Directory,
+        metadata: &Metadata,
+        prefetched_names: Option<Names>,
+    ) -> io::Result<(Names, bool)> {
+        let latency = self.prefetch.latency();
+        self.rules.list_included_names(
+            path,
+            directory,
+            metadata,
+            prefetched_names,
+            &self.stack,
+            latency,
+            &mut self.report,
+        )
+    }
+
+    /// Whether an empty directory had names before, and may lack them only because its disk is not mounted.
+    fn is_unexpectedly_empty(
+        &self,
+        path: &Path,
+        attributes: &Attributes,
+        parent_entries: &[Entry],
+        is_source: bool,
+    ) -> bool {
+        let had_names_before =
+            parent_entries.iter().any(had_names) || is_source && self.coverage.was_missing_before(path);
+        // Report an emptied directory in every backup, because one report from an unattended machine is easily missed.
+        let is_untouched_since_report = |entry: &Entry| entry.unsettled && entry.attributes.ctime == attributes.ctime;
+        had_names_before
+            && (is_source || self.volumes.is_gone(path) || parent_entries.iter().any(is_untouched_since_report))
+    }
+
+    /// Handles a directory that cannot be opened. Sources at or below it are reported, because a failed automount
+    /// appears to exist until it is opened.
+    fn unopened(
+        &mut self,
+        path: PathBuf,
+        name: Blob,
+        source_tree: Plan,
+        parent_entries: Vec<Entry>,
+        error: &io::Error,
+    ) {
+        let sources = source_tree.clone().sources(path.clone());
+        if is_cloud_only(error) && sources.is_empty() {
+            return self.cloud_only_directory(path, name, parent_entries);
+        }
+        if is_cloud_only(error) {
+            return self.coverage.report_missing_sources(sources, &error.to_string(), &mut self.report);
+        }
+
+        match self.stack.reason_if_unreadable(&path, error) {
+            Some(reason) if self.keep_directory(&path, &source_tree, &parent_entries, &reason) => return,
+            None if sources.is_empty() => self.note_vanished(&name, &parent_entries),
+            _ => {}
+        }
+        if error.kind() == io::ErrorKind::NotFound && !sources.is_empty() {
+            return self.coverage.report_missing_sources(sources, UNREACHABLE, &mut self.report);
+        }
+        for source in &sources {
+            self.coverage.record_missing(source);
+        }
+        self.unvisited(&path, error);
+    }
+
+    /// Keeps and reports the previous contents of an unreadable directory. Returns false if it had none.
+    fn keep_directory(&mut self, path: &Path, source_tree: &Plan, parent_entries: &[Entry], reason: &str) -> bool {
+        let previous_directory = self.stack.previous_version(parent_entries).filter(is_directory);
+        self.keep_previous(path, previous_directory, source_tree, reason)
+    }
+
+    /// Stores an excluded mount point as an empty directory, without opening it.
+    pub(super) fn mount_point(&mut self, path: PathBuf, name: Blob, metadata: &Metadata, parent_entries: &[Entry]) {
+        if !self.stack.check_nesting_limits(&path, &mut self.report) {
+            return;
+        }
+        let hides_data =
+            self.lapses.report_if_mount_hides_data(&path, parent_entries, &self.volumes, &self.rules, &mut self.report);
+        self.report.count_excluded(1);
+        if let Some(dry_run) = self.report.dry_run() {
+            dry_run.list_excluded_contents(&path, None, OTHER_FILE_SYSTEM);
+        }
+        let attributes = self.attributes_at(&path, metadata);
+        let entry = Entry { name, attributes, unsettled: hides_data, ..Entry::default() };
+        self.enter(path, None, entry, Waiting::named(Default::default()), Vec::new());
+        self.stack.mark_omissions_unknown();
+    }
+
+    /// Adds a directory's entry to the batch, and makes it the current directory of the walk.
+    pub(super) fn enter(
+        &mut self,
+        path: PathBuf,
+        directory: Option<Arc<dyn Directory>>,
+        entry: Entry,
+        pending_names: Waiting,
+        parent_entries: Vec<Entry>,
+    ) {
+        let variable_len = xattrs_len(&entry.xattrs);
+        self.item(Item::Enter(entry), variable_len);
+        self.stack.descend(path, directory, pending_names, parent_entries);
+    }
+
+    /// Closes the current directory, and adds its counts and omitted names to the batch. After the root, this gives the
+    /// reports that need the whole walk.
+    pub(super) fn leave(&mut self) {
+        self.report_unfound();
+        if let Some(count @ 1..) = self.stack.current().map(Frame::displaced) {
+            self.batch.add_item(Item::Displaced(count), 0);
+        }
+        if let Some(count @ 1..) = self.stack.current().map(|frame| frame.cloud_only) {
+            self.batch.add_item(Item::CloudOnly(count), 0);
+        }
+        if let Some(omissions) = self.stack.pop().and_then(|frame| frame.omitted.finish()) {
+            let variable_len = if let Omissions::Names(digests) = &omissions { size_of_val(&digests[..]) } else { 0 };
+            self.batch.add_item(Item::Omitted(omissions), variable_len);
+        }
+        self.rules.leave_closed_directories(&self.stack);
+
+        if self.has_finished() {
+            self.rules.warn_of_unmatched_patterns();
+            self.moves.warn_of_vanished_directories(&self.report);
+            self.coverage.finish(self.rules.matcher().rules(), &mut self.report);
+            self.rules.warn_of_excluded_sources();
+            self.lapses.warn_of_newly_excluded(&self.report);
+            self.prefetch.stop();
+        } else {
+            self.batch.add_item(Item::Leave, 0);
+            self.report.progress().directories.add(1);
+        }
+    }
+}
+
+/// Whether the entry is a directory that was non-empty, or was already flagged as emptied.
+fn had_names(entry: &Entry) -> bool {
+    matches!(&entry.what, What::Directory { content } if entry.unsettled || !content.is_empty())
+}
