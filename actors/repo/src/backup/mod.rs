@@ -17,7 +17,6 @@ mod rules;
 mod scan;
 mod shortfall;
 mod sources;
-mod uplink;
 
 use std::{collections::BTreeSet, fmt, sync::Arc};
 
@@ -69,7 +68,6 @@ pub use self::{
         size_estimate::{PausedCount, count},
         stream::Stream,
     },
-    uplink::{Transfer, UploadMeter},
 };
 use crate::{
     chunker::Cutter,

@@ -18,10 +18,10 @@ use crate::{
     backup::{
         assembly::pending_objects::{Ready, ReadyKind},
         resume::journal::{Journal, StoredPack},
-        uplink::Uplink,
     },
     context::Context,
     error::{Kind, RepoError},
+    objects::uplink::Uplink,
 };
 
 pub struct UploadArguments {

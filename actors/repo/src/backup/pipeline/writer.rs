@@ -37,14 +37,13 @@ use crate::{
         },
         parents::newly_excluded::Predecessor,
         resume::{adopt_packs::Recovered, journal::StoredPack},
-        uplink::Uplink,
     },
     context::Context,
     damage::recheck,
     encrypt::ChunkEncryptor,
     error::{Kind, RepoError},
     index::Index,
-    objects::ExpectedObject,
+    objects::{ExpectedObject, uplink::Uplink},
     paths,
     progress::Progress,
     window::{Credit, Window},
@@ -149,7 +148,7 @@ impl Actor for Writer {
         let mut uploads = WorkerPool::new();
         let window = Window::new(run.uploads, context.cores(), context.objects.retries());
         progress.watch_backlog(&credit);
-        let uplink = Uplink::new(&context, progress.clone(), window, credit);
+        let uplink = Uplink::new(context.clock.clone(), context.objects.clone(), progress.clone(), window, credit);
         for _ in 0..window.max() {
             let load = Load::default();
             let arguments = UploadArguments {
