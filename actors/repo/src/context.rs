@@ -6,10 +6,10 @@ use env::{Blocking, Cache, Clock, Env, Files, Host, Rng, run_blocking};
 use protocol::{limits, names::ObjectName};
 
 use crate::{
-    damage::DamagedObjects,
+    damaged_objects::DamagedObjects,
     keys::Keys,
     objects::Objects,
-    own_files::Relay,
+    relay::Relay,
     spool::{DiskLimits, Spool},
     window,
 };

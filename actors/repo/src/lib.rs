@@ -10,6 +10,7 @@ mod chunker;
 mod contains;
 mod context;
 mod damage;
+mod damaged_objects;
 mod data_dirs;
 mod decrypt;
 mod diff;
@@ -28,6 +29,7 @@ mod paths;
 mod problems;
 mod progress;
 mod region;
+mod relay;
 mod restore;
 mod rewrite;
 mod sizes;
@@ -42,13 +44,12 @@ mod window;
 pub use backup::{
     BackupJob, BuiltIn, Checkpoint, DryRunEntry, DryRunListener, DryRunOutcome, EntrySource, ImportEntry, ImportKind,
     ImportMetadata, ImportOrigin, Journal, NoJournal, Outcome, PausedCount, ProtectedDirs, Rules, Shortfall, Skeleton,
-    SnapshotFiles, SnapshotPlan, StoredPack, Stream, Transfer, UploadMeter, backup, count, dry_run, from_kopia_pattern,
-    is_unnamed_snapshot,
+    SnapshotFiles, SnapshotPlan, StoredPack, Stream, backup, count, dry_run, from_kopia_pattern, is_unnamed_snapshot,
 };
 pub use chunker::Cutter;
 pub use contains::{PathSearch, search_path};
 pub use context::Context;
-pub use damage::DamagedObjects;
+pub use damaged_objects::DamagedObjects;
 pub use decrypt::ChunkDecryptor;
 pub use diff::{Addition, Additions, Change, DiffJob, DiffSummary, Difference, additions, compare, diff};
 pub use encrypt::ChunkEncryptor;
@@ -59,13 +60,17 @@ pub use index::{FallbackIndex, Index, ListedPack, Segments};
 pub use keys::{Author, Keys};
 pub use last_state::{LastState, Layer, is_stream, journals, sources};
 pub use ls::{ListJob, MeasuredVisitor, ls, ls_measured};
-pub use objects::{ExpectedObject, Objects, not_found};
-pub use own_files::{GRANTED_EXCERPT_PATH, LocalUser, Relay, encrypted_chunks};
+pub use objects::{
+    ExpectedObject, Objects, not_found,
+    uplink::{Transfer, UploadMeter},
+};
+pub use own_files::{GRANTED_EXCERPT_PATH, LocalUser, encrypted_chunks};
 pub use paths::{drive_directory, resolve_parents, with_drive_directory};
 pub use patterns::{Misspelling, escape_pattern};
 pub use problems::{Problem, Problems};
 pub use progress::{Access, Progress, Tally};
 pub use region::Region;
+pub use relay::Relay;
 pub use restore::{
     ACCOUNTS, Affected, CloudOnlyItems, Continuation, DataDirGuard, DeletionOutcome, DeletionPlan, DeviceRestore, Left,
     Limitations, Listing, OlderEntries, Overwrite, RestoreAction, RestoreJob, RestoreOptions, RestoreOutcome,
@@ -75,7 +80,7 @@ pub use restore::{
 };
 pub use rewrite::{OtherName, OtherNameSearch, Removal, Replacement, Rewriter};
 pub use sizes::{Largest, Size, Sizes};
-pub use spelling::{on_disk_spelling, starts_with_ignoring_case, stored_spelling};
+pub use spelling::{on_disk_spelling, starts_with_ignoring_case};
 pub use tokio_util::sync::CancellationToken;
 pub use verify::{Cost, Damage, ReadData, VerifyJob, VerifyReport, verify};
 pub use view::{
@@ -84,6 +89,7 @@ pub use view::{
     file::FileReader,
     prefetch::PrefetchingWalk,
     snapshot::{Snapshot, show, show_all},
+    spelling::stored_spelling,
     trees::{DirectoryStream, TreeReader},
     walk::{Event, Walk},
 };

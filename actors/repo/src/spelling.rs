@@ -1,6 +1,4 @@
-//! Compares paths without regard to case, and finds the spelling that a path has on disk or in a snapshot.
-
-use std::collections::BTreeMap;
+//! Compares paths without regard to case, and finds the spelling that a path has on disk.
 
 use env::{
     Files,
@@ -8,27 +6,16 @@ use env::{
 };
 use protocol::{
     codec::blob::Blob,
-    format::tree::{self, Entry},
-    path::{self, OsStr, OsStrExt as _, OsString, Path, PathBuf},
+    path::{OsStr, OsStrExt as _, OsString, Path, PathBuf},
 };
 use unicode_normalization::UnicodeNormalization as _;
-
-use crate::{
-    error::RepoError,
-    paths,
-    view::{
-        View,
-        snapshot::Snapshot,
-        trees::{DirectoryStream, TreeReader},
-    },
-};
 
 fn folded(name: &str) -> impl Iterator<Item = char> {
     name.nfd().flat_map(char::to_uppercase)
 }
 
 /// A key that is equal for names that are alike.
-fn folded_key(name: &Blob) -> Vec<u8> {
+pub fn folded_key(name: &Blob) -> Vec<u8> {
     match std::str::from_utf8(&name.0) {
         Ok(text) if !text.is_ascii() => folded(text).collect::<String>().into_bytes(),
         _ => name.0.to_ascii_uppercase(),
@@ -113,45 +100,4 @@ impl<'a> Speller<'a> {
 fn identity(directory: &dyn Directory, name: &OsStr) -> Option<(u64, u64)> {
     let found = directory.stat(Name::new(name).ok()?).ok()?;
     Some((found.device, found.inode))
-}
-
-/// For each name, the entry of a stored directory that has it in any case, unless several do. It reads the whole
-/// directory.
-pub async fn find_alike(
-    trees: &TreeReader,
-    directory: tree::Directory,
-    names: &[Blob],
-) -> Result<BTreeMap<Blob, Entry>, RepoError> {
-    let mut alike: BTreeMap<Vec<u8>, Vec<Entry>> = names.iter().map(|name| (folded_key(name), Vec::new())).collect();
-    let mut stream = DirectoryStream::new(directory);
-    while let Some(entry) = stream.next(trees).await? {
-        // A second entry is enough to make the name ambiguous.
-        if let Some(entries) = alike.get_mut(&folded_key(&entry.name)).filter(|entries| entries.len() < 2) {
-            entries.push(entry);
-        }
-    }
-
-    let mut found = BTreeMap::new();
-    for name in names {
-        if let [entry] = &alike[&folded_key(name)][..] {
-            found.insert(name.clone(), entry.clone());
-        }
-    }
-    Ok(found)
-}
-
-/// A path as a snapshot spells it, or unchanged if the snapshot lacks it. Only Windows paths can differ.
-pub async fn stored_spelling(view: &View, snapshot: &Snapshot, typed: &Path) -> Result<PathBuf, RepoError> {
-    if !path::is_windows(typed) {
-        return Ok(typed.to_path_buf());
-    }
-    let mut spelled = PathBuf::from("/");
-    let mut names = paths::components(typed)?;
-    for index in 0..names.len() {
-        let found = view.trees.find(snapshot.manifest.directory(), &names[..=index]).await?;
-        let Some(entry) = found else { return Ok(typed.to_path_buf()) };
-        spelled = paths::join(&spelled, &entry.name);
-        names[index] = entry.name;
-    }
-    Ok(spelled)
 }

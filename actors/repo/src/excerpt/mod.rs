@@ -25,7 +25,7 @@ use crate::{
     index::Segments,
     keys::Keys,
     paths,
-    view::{View, snapshot::Snapshot},
+    view::{View, snapshot::Snapshot, spelling::stored_spelling},
 };
 
 /// The snapshot and path to share.
@@ -48,7 +48,7 @@ pub async fn excerpt(context: &Context, mut job: ExcerptJob) -> Result<Excerpt, 
     let keys = &context.keys;
     let view = View::new(context.clone(), job.segments);
     let snapshot = view.snapshot(job.snapshot).await?;
-    job.path = Box::pin(crate::spelling::stored_spelling(&view, &snapshot, &job.path)).await?;
+    job.path = Box::pin(stored_spelling(&view, &snapshot, &job.path)).await?;
     let way = way(&view, &snapshot, &job.path).await?;
     data_dirs::check(&view, &snapshot, &job.path, &job.data_dir).await?;
     let (root, nodes) = nest(keys, &[way])?;

@@ -1,14 +1,13 @@
 //! Serves a local user's own files to a process that has none of the client's keys.
 //!
 //! The agent opens each directory node for the user and removes the entries of others. The user's process runs the
-//! ordinary jobs over a [`Relay`]. `docs/design/own-files.md` has the rules.
+//! ordinary jobs over a [`Relay`](crate::Relay). `docs/design/own-files.md` has the rules.
 //!
 //! Invariant: the key of a stored directory node never leaves this module unmasked. A user can therefore get the keys
 //! of a file's chunks only from an entry that has passed the filter.
 
 mod filter;
 mod granted;
-pub(crate) mod relay;
 
 use env::Files;
 use protocol::{
@@ -25,12 +24,12 @@ use protocol::{
 };
 
 use self::filter::Filter;
-pub use self::{granted::GRANTED_EXCERPT_PATH, relay::Relay};
+pub use self::granted::GRANTED_EXCERPT_PATH;
 use crate::{
     decrypt::ChunkDecryptor,
     error::{Kind, RepoError},
-    excerpt, paths, spelling,
-    view::{View, snapshot::Snapshot, trees},
+    excerpt, paths,
+    view::{View, snapshot::Snapshot, spelling, trees},
 };
 
 /// A user of this machine, as the operating system has identified them.

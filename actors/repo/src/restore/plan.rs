@@ -31,11 +31,11 @@ use crate::{
     error::RepoError,
     paths,
     progress::Progress,
-    spelling,
     view::{
         View,
         downloads::{BATCH_BYTES, Downloads},
         snapshot::Snapshot,
+        spelling,
         trees::TreeReader,
         walk::Walk,
     },

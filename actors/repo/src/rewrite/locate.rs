@@ -15,7 +15,11 @@ use protocol::{
 };
 
 use super::trees::within_node;
-use crate::{error::RepoError, paths, spelling, view::trees::TreeReader};
+use crate::{
+    error::RepoError,
+    paths,
+    view::{spelling, trees::TreeReader},
+};
 
 /// The result of a lookup.
 #[derive(Default)]

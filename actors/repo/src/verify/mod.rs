@@ -45,7 +45,7 @@ pub use self::{
 };
 use crate::{
     context::Context,
-    damage::DamagedObjects,
+    damaged_objects::DamagedObjects,
     error::{Kind, RepoError},
     index::{Index, Segments},
     progress::Progress,

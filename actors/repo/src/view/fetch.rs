@@ -21,9 +21,8 @@ use crate::{
     error::{Kind, RepoError},
     index::{Home, Index},
     keys::Keys,
-    own_files::relay,
     packs::{RangeLimits, join_ranges},
-    view::{downloads::cut, pack_read_ahead::PackReadAhead, trees},
+    view::{downloads::cut, pack_read_ahead::PackReadAhead, relay, trees},
 };
 
 /// The largest gap between two chunks that one request spans.

@@ -20,13 +20,12 @@ use protocol::{
     local::files::OwnNames,
 };
 
-use super::{frontier::Frontier, tree_packs::TreePacks};
+use super::{frontier::Frontier, relay, tree_packs::TreePacks};
 use crate::{
     context::Context,
     decrypt::ChunkDecryptor,
     error::{Kind, RepoError},
     index::{Home, Index},
-    own_files::relay,
 };
 
 /// The nodes that are read ahead together. The largest ones take about 30 MB.
@@ -309,7 +308,7 @@ impl TreeReader {
             // A path that starts with a Windows drive may be typed in any case.
             if entry.is_none() && crate::paths::drive_directory(&path[0].0).is_some() {
                 let names = std::slice::from_ref(name);
-                entry = Box::pin(crate::spelling::find_alike(self, directory, names)).await?.remove(name);
+                entry = Box::pin(super::spelling::find_alike(self, directory, names)).await?.remove(name);
             }
             let Some(entry) = entry else { return Ok(None) };
             directory = match &entry.what {

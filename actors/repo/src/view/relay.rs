@@ -1,32 +1,11 @@
-//! The user's side: a job's reads, which go to the agent instead of an index and a storage.
+//! The reads of a local user's process, which go to the agent instead of an index and a storage.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use protocol::{
-    codec::blob::Blob,
-    format::{chunk::ChunkRef, tree::Branch},
-    ids::ChunkId,
-    limits,
-    local::files::{Chunks, OwnNames},
-    names::ObjectName,
-    share::Excerpt,
-};
+use protocol::{codec::blob::Blob, format::chunk::ChunkRef, ids::ChunkId, limits};
 
-use crate::{context::Context, decrypt::ChunkDecryptor, error::RepoError, view::fetch::Fetched};
-
-/// Reads on behalf of a job that has no keys.
-#[env::boxed]
-pub trait Relay: Send + Sync {
-    /// The user's part of the snapshot with this commit.
-    async fn excerpt(&self, commit: ObjectName) -> Result<Excerpt, RepoError>;
-    /// One of the nodes above the home directory, which came with an excerpt.
-    fn excerpt_node(&self, id: &ChunkId) -> Option<Blob>;
-    /// The user's part of any other directory node.
-    async fn names(&self, masked: &Branch) -> Result<OwnNames, RepoError>;
-    /// The stored bytes of the first of these chunks.
-    async fn chunks(&self, ids: Vec<ChunkId>) -> Result<Chunks, RepoError>;
-}
+use crate::{context::Context, decrypt::ChunkDecryptor, error::RepoError, relay::Relay, view::fetch::Fetched};
 
 /// The encrypted bytes of a node whose key the user has: one of an excerpt, or a list of a file's pieces.
 pub(crate) async fn node(relay: &dyn Relay, id: &ChunkId) -> Result<Blob, RepoError> {

@@ -1,15 +1,15 @@
 //! The interface through which jobs read and write storage objects.
 
+pub(crate) mod uplink;
+
 use std::ops::Range;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use protocol::names::ObjectKey;
 
-use crate::{
-    backup::Transfer,
-    error::{Kind, RepoError},
-};
+use self::uplink::Transfer;
+use crate::error::{Kind, RepoError};
 
 /// The number of objects checked concurrently. Each request reads one byte.
 const CHECKS_IN_FLIGHT: usize = 32;

@@ -1,0 +1,83 @@
+//! The set of objects that a job found missing, damaged or forged, to be reported to the orchestrators.
+//!
+//! Invariant: a job does not reuse an object in this set, whichever job found the damage.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use protocol::{
+    limits,
+    names::{ObjectKey, ObjectName},
+};
+
+/// The objects that a job treats as damaged: at most `limits::DAMAGED_OBJECTS_MAX`.
+#[derive(Debug, Default)]
+pub struct DamagedObjects {
+    objects: Mutex<BTreeMap<ObjectName, Object>>,
+    /// Index segments that must be read from the storage instead of the cache.
+    reread: Mutex<BTreeSet<ObjectName>>,
+    /// Another set that also receives this job's findings.
+    listener: Option<Arc<DamagedObjects>>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Object {
+    key: ObjectKey,
+    /// Whether this job found the damage, rather than an earlier one.
+    is_found: bool,
+}
+
+impl DamagedObjects {
+    /// Creates an empty set that forwards its findings to `listener`.
+    pub(crate) fn with_listener(listener: Arc<Self>) -> Self {
+        Self { listener: Some(listener), ..Self::default() }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<ObjectName, Object>> {
+        self.objects.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Notes an object that an earlier job found.
+    pub fn note_earlier(&self, key: ObjectKey) {
+        self.lock().entry(key.name).or_insert(Object { key, is_found: false });
+    }
+
+    /// Notes an index segment that an earlier job could not read.
+    pub fn reread(&self, segment: ObjectName) {
+        self.reread.lock().unwrap_or_else(PoisonError::into_inner).insert(segment);
+    }
+
+    /// Whether the cached copy of an index segment may be used.
+    pub(crate) fn spares_cached(&self, segment: &ObjectName) -> bool {
+        !self.reread.lock().unwrap_or_else(PoisonError::into_inner).contains(segment)
+    }
+
+    /// Notes an object that this job found.
+    pub fn add(&self, key: ObjectKey) {
+        let mut objects = self.lock();
+        if objects.len() < limits::DAMAGED_OBJECTS_MAX || objects.contains_key(&key.name) {
+            objects.insert(key.name, Object { key, is_found: true });
+        }
+        drop(objects);
+        if let Some(listener) = &self.listener {
+            listener.add(key);
+        }
+    }
+
+    /// Whether an object of this name is not to be trusted.
+    pub fn has(&self, name: &ObjectName) -> bool {
+        self.lock().contains_key(name)
+    }
+
+    /// All objects in the set.
+    pub fn keys(&self) -> Vec<ObjectKey> {
+        self.lock().values().map(|object| object.key).collect()
+    }
+
+    /// The objects that this job found damaged.
+    pub fn found(&self) -> Vec<ObjectKey> {
+        self.lock().values().filter(|object| object.is_found).map(|object| object.key).collect()
+    }
+}

@@ -1,0 +1,57 @@
+//! Finds names in a snapshot without regard to case, as Windows paths require.
+
+use std::collections::BTreeMap;
+
+use protocol::{
+    codec::blob::Blob,
+    format::tree::{self, Entry},
+    path::{self, Path, PathBuf},
+};
+
+use super::{
+    View,
+    snapshot::Snapshot,
+    trees::{DirectoryStream, TreeReader},
+};
+use crate::{error::RepoError, paths, spelling::folded_key};
+
+/// For each name, the entry of a stored directory that has it in any case, unless several do. It reads the whole
+/// directory.
+pub async fn find_alike(
+    trees: &TreeReader,
+    directory: tree::Directory,
+    names: &[Blob],
+) -> Result<BTreeMap<Blob, Entry>, RepoError> {
+    let mut alike: BTreeMap<Vec<u8>, Vec<Entry>> = names.iter().map(|name| (folded_key(name), Vec::new())).collect();
+    let mut stream = DirectoryStream::new(directory);
+    while let Some(entry) = stream.next(trees).await? {
+        // A second entry is enough to make the name ambiguous.
+        if let Some(entries) = alike.get_mut(&folded_key(&entry.name)).filter(|entries| entries.len() < 2) {
+            entries.push(entry);
+        }
+    }
+
+    let mut found = BTreeMap::new();
+    for name in names {
+        if let [entry] = &alike[&folded_key(name)][..] {
+            found.insert(name.clone(), entry.clone());
+        }
+    }
+    Ok(found)
+}
+
+/// A path as a snapshot spells it, or unchanged if the snapshot lacks it. Only Windows paths can differ.
+pub async fn stored_spelling(view: &View, snapshot: &Snapshot, typed: &Path) -> Result<PathBuf, RepoError> {
+    if !path::is_windows(typed) {
+        return Ok(typed.to_path_buf());
+    }
+    let mut spelled = PathBuf::from("/");
+    let mut names = paths::components(typed)?;
+    for index in 0..names.len() {
+        let found = view.trees.find(snapshot.manifest.directory(), &names[..=index]).await?;
+        let Some(entry) = found else { return Ok(typed.to_path_buf()) };
+        spelled = paths::join(&spelled, &entry.name);
+        names[index] = entry.name;
+    }
+    Ok(spelled)
+}
