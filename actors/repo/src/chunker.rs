@@ -68,6 +68,7 @@ impl Cutter {
 
     /// The first boundary from `position` on, or the end of the scan. `None` if only a scan from the start can tell.
     fn scan_from(&self, data: &[u8], position: usize) -> Option<usize> {
+        // The scan takes two bytes at a time, so it starts at an even offset.
         let start = position.checked_sub(WINDOW_BYTES)? & !1;
         if start < self.min {
             return None;

@@ -47,12 +47,14 @@ pub async fn search_path(
     // snapshot usually ends the search, so the batches start small.
     while position < snapshots.len() {
         let mut reads = Vec::new();
-        for snapshot in snapshots[position..].iter().take(position.clamp(1, MANIFESTS_IN_FLIGHT)) {
+        let batch_len = position.clamp(1, MANIFESTS_IN_FLIGHT);
+        for snapshot in snapshots[position..].iter().take(batch_len) {
             reads.push(view.snapshot(snapshot.commit.object));
         }
         for snapshot in join_all(reads).await {
             let manifest = match snapshot {
                 Ok(snapshot) => snapshot.manifest,
+                // Once the path is found, an unreadable snapshot only ends the search.
                 Err(_) if found.first.is_some() => return Ok(found),
                 Err(error) => return Err(error),
             };

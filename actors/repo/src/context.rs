@@ -1,4 +1,4 @@
-//! The context of a data plane job: its keys, its objects and its parts of the environment.
+//! The context of a run, such as one backup or restore: its keys, its objects and its parts of the environment.
 
 use std::sync::Arc;
 
@@ -75,7 +75,7 @@ impl Context {
         requested_bytes.clamp(limits::MEMORY_BYTES_MIN, window::memory_budget(self.host.memory_bytes()))
     }
 
-    /// The number of CPU-bound jobs to run in parallel.
+    /// The number of CPU-bound tasks to run in parallel.
     pub(crate) fn cores(&self) -> usize {
         self.blocking.parallelism().clamp(1, 64)
     }

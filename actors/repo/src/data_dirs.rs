@@ -139,6 +139,7 @@ impl DataDir {
 
         let metadata = directory.metadata().ok()?;
         let is_private = !metadata.is_shared(|| directory.xattrs()) && [0, metadata.uid].contains(&anchor.uid);
+        // Others can add files here, and must not make the files of another user count as keys.
         if !is_private {
             let mut keys = role.keys.iter().chain(role.irreplaceable).filter_map(|name| stat_any(name));
             if keys.any(|key| key.uid != anchor.uid) {

@@ -39,6 +39,7 @@ impl ChunkDecryptor {
     /// A node, checked against its id, its tags, its key and its length.
     pub fn open_node(&mut self, keys: &Keys, sealed: &[u8], reference: &ChunkRef) -> Result<Node, RepoError> {
         let keys = match reference.under {
+            // A guest has none of the client's secrets, so only the reference can check the node.
             _ if keys.excerpt.is_some() => None,
             Under::Own(number) => Some(&keys.own(number)?.nodes),
             Under::Generation(_) => Some(&keys.own(1)?.nodes),
@@ -78,7 +79,10 @@ impl ChunkDecryptor {
             return Err(damaged("its length does not match its reference"));
         }
         let node = Node { needs, body };
-        keys.map_or(Ok(()), |keys| keys.check(&node, reference)).map_err(decoding).map(|()| node)
+        if let Some(keys) = keys {
+            keys.check(&node, reference).map_err(decoding)?;
+        }
+        Ok(node)
     }
 
     /// The manifest of a commit.

@@ -17,7 +17,7 @@ pub enum Kind {
     Fenced,
     /// The lease has ended, as another backup of this client took its place: stop.
     Superseded,
-    /// Another job of this machine is under way: wait for it.
+    /// Another operation on this machine is under way: wait for it.
     Busy,
     /// The storage or an orchestrator refused; a person must act (quota, rights).
     Denied,

@@ -90,7 +90,10 @@ impl Secrets {
         let own = earlier.pop().ok_or_else(|| RepoError::corrupt("a key ring contains no client secret"))?;
         let first = generations.iter().min_by_key(|generation| generation.number);
         Ok(Self {
-            generations: generations.iter().map(|one| (one.number, keys::chunk_key(one))).collect(),
+            generations: generations
+                .iter()
+                .map(|generation| (generation.number, keys::chunk_key(generation)))
+                .collect(),
             gear: keys::gear_table(first.map_or(&own.secret, |first| &first.secret)),
             cache: keys::cache_key(&own.secret),
             own,

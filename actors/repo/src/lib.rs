@@ -75,7 +75,7 @@ pub use restore::{
     ACCOUNTS, Affected, CloudOnlyItems, Continuation, DataDirGuard, DeletionOutcome, DeletionPlan, DeviceRestore, Left,
     Limitations, Listing, OlderEntries, Overwrite, RestoreAction, RestoreJob, RestoreOptions, RestoreOutcome,
     Selection, StaleJournal, Superseded, Withdrawal,
-    hard_links::{Links as HardLinks, Relation as LinkRelation},
+    hard_links::{HardLinks, LinkRelation},
     is_device_path, plan_deletion, restore, restore_size, restore_with_total, withdraw,
 };
 pub use rewrite::{OtherName, OtherNameSearch, Removal, Replacement, Rewriter};

@@ -1,4 +1,4 @@
-//! The progress counters and warnings of a running job.
+//! The progress counters and warnings of a run.
 
 use std::{
     collections::BTreeSet,

@@ -126,6 +126,7 @@ impl Sizes {
                 let opened = stored.and_then(|it| decryptor.open_node(&view.context.keys, &it, &branch.node).ok());
                 let names = match opened.and_then(|opened| tree::decode(&opened, branch).ok()) {
                     Some(names) => names,
+                    // The batch did not bring this node intact. A single read tries its other copies.
                     None => view.trees.names(branch).await?,
                 };
                 self.budget_bytes = self.budget_bytes.saturating_sub(branch.node.len.into());
@@ -160,6 +161,7 @@ impl Sizes {
     fn enter(&mut self, measurement: &mut Measurement, node: &Pending, names: Names) {
         let mut size = Size::default();
         let mut below = Vec::new();
+        // Branches belong to the same directory, so only entries lead one level down.
         let depth = node.depth + usize::from(matches!(names, Names::Entries(_)));
         match names {
             Names::Branches(branches) => below = branches,

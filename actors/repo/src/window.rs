@@ -131,11 +131,17 @@ impl Window {
         self.is_link_fast |= rated_bytes.is_some_and(|bytes| bytes as f64 / seconds > self.fast_rate);
 
         let is_current = started.round == self.round.number;
-        let is_throttled = std::mem::replace(&mut self.retries, retries) < retries;
+        let is_throttled = retries > self.retries;
+        self.retries = retries;
+        // Failures of the transfers that began before a back-off cause no second one.
         if is_throttled && (is_current || !self.round.is_recovering) {
             return self.back_off();
         }
-        let Some(bytes) = bytes.filter(|_| is_current) else { return };
+        // Only a transfer that began in this round says anything about the current size.
+        if !is_current {
+            return;
+        }
+        let Some(bytes) = bytes else { return };
         self.round.transfers += 1;
         self.round.bytes += bytes + REQUEST_BYTES;
         self.round.seconds += seconds;
@@ -158,7 +164,7 @@ impl Window {
         self.round = Round { number: self.round.number + 1, is_recovering: true, ..Round::default() };
     }
 
-    /// Chooses the size for the next round. It undoes a growth that gained too little, waits out a rest, or else
+    /// Chooses the size for the next round. It undoes a growth that gained too little, waits out a cooldown, or else
     /// doubles a window that is below its initial size or is well used.
     fn end_round(&mut self) {
         let next = Round { number: self.round.number + 1, ..Round::default() };

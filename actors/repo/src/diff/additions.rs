@@ -83,7 +83,10 @@ impl Collector {
             return;
         }
         let path = change.path.to_path_buf();
-        if let Some(size) = change.directory_added.filter(|_| self.can_exclude(&path)) {
+        if let Some(size) = change.directory_added
+            && self.can_exclude(&path)
+        {
+            // A new directory counts as one addition, so the changes below it are skipped.
             self.counted = Some(path.clone());
             self.add(Addition { path, bytes: size.bytes, is_directory: true, is_new: true });
         } else if change.bytes_added > 0 {

@@ -26,7 +26,8 @@ pub async fn differing(trees: &TreeReader, before: Content, after: Content) -> R
             [one, other] if one == other => continue,
             _ => {}
         }
-        for ((next, side), sign) in nexts.into_iter().zip(0..).zip([1, -1]) {
+        for (side, next) in nexts.into_iter().enumerate() {
+            let sign = if side == 0 { 1 } else { -1 };
             match next {
                 None => {}
                 Some(Piece::List(list)) => cursors[side].enter(trees.pieces(&list).await?),

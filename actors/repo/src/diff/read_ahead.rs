@@ -32,7 +32,8 @@ pub async fn differences(trees: &TreeReader, directories: [&[Branch]; 2]) -> Res
         for ids in differing.chunks(READ_AHEAD_NODES) {
             for (id, node) in ids.iter().zip(trees.fetch_all(ids).await?) {
                 let Some(needs) = node.and_then(|node| trees.open_needs(id, &node).ok()) else { continue };
-                below[usize::from(levels[1].contains(id))].extend(needs.nodes);
+                let side = usize::from(levels[1].contains(id));
+                below[side].extend(needs.nodes);
             }
             if below[0].len() + below[1].len() > LEVEL_NODES_MAX {
                 return Ok(());

@@ -31,6 +31,7 @@ pub async fn check(view: &View, snapshot: &Snapshot, shared: &Path, own: &Path) 
             role.title
         ))
     };
+    // First look for a data directory above the shared path.
     for (inner, parent) in shared.ancestors().zip(shared.ancestors().skip(1)) {
         if let Some(role) = role_of(view, snapshot, parent, own).await?
             && (role.is_whole || role.keys.iter().any(|key| inner.ends_with(key)))
@@ -38,6 +39,7 @@ pub async fn check(view: &View, snapshot: &Snapshot, shared: &Path, own: &Path) 
             return Err(refusal(parent, role));
         }
     }
+    // Then look for one at or below it.
     let content = match view.entry(snapshot, shared).await? {
         None => snapshot.manifest.directory(),
         Some(Entry { what: What::Directory { content }, .. }) => content,
@@ -85,8 +87,11 @@ async fn count(view: &View, snapshot: &Snapshot, directory: &Path, names: &[&str
     let mut count = 0;
     for name in names {
         let found = view.trees.find(snapshot.manifest.directory(), &paths::components(&directory.join(name))?).await?;
-        count +=
-            usize::from(found.is_some_and(|entry| is_of_expected_type(name, matches!(entry.what, What::File { .. }))));
+        if let Some(entry) = found
+            && is_of_expected_type(name, matches!(entry.what, What::File { .. }))
+        {
+            count += 1;
+        }
     }
     Ok(count)
 }

@@ -49,26 +49,27 @@ pub async fn excerpt(context: &Context, mut job: ExcerptJob) -> Result<Excerpt, 
     let view = View::new(context.clone(), job.segments);
     let snapshot = view.snapshot(job.snapshot).await?;
     job.path = Box::pin(stored_spelling(&view, &snapshot, &job.path)).await?;
-    let way = way(&view, &snapshot, &job.path).await?;
+    let chain = way(&view, &snapshot, &job.path).await?;
     data_dirs::check(&view, &snapshot, &job.path, &job.data_dir).await?;
-    let (root, nodes) = nest(keys, &[way])?;
+    let (root, nodes) = nest(keys, &[chain])?;
     let manifest = manifest(&snapshot, &job.path, root);
     Ok(Excerpt { follows: job.follows, ..assemble(keys, &snapshot, &job.path, &manifest, nodes) })
 }
 
 /// The entries from the root to `path`, including both.
 pub(crate) async fn way(view: &View, snapshot: &Snapshot, path: &Path) -> Result<Vec<Entry>, RepoError> {
-    let mut way = vec![snapshot.manifest.root.clone()];
+    let mut chain = vec![snapshot.manifest.root.clone()];
     for above in path.ancestors().collect::<Vec<_>>().into_iter().rev().skip(1) {
-        way.extend(view.entry(snapshot, above).await.map_err(|error| match error.kind {
+        chain.extend(view.entry(snapshot, above).await.map_err(|error| match error.kind {
             Kind::NotFound => snapshot.path_not_found(path),
             _ => error,
         })?);
     }
-    Ok(way)
+    Ok(chain)
 }
 
-/// Builds a tree that has only the entries on these ways. Returns the root and the new, encrypted nodes.
+/// Builds a tree that has only the entries in these chains, each of which leads from the root to a path. Returns the
+/// root and the new, encrypted nodes.
 pub(crate) fn nest(keys: &Keys, ways: &[Vec<Entry>]) -> Result<(Entry, Vec<Blob>), RepoError> {
     let ways: Vec<&[Entry]> = ways.iter().map(Vec::as_slice).collect();
     let mut nodes = Vec::new();
@@ -76,7 +77,7 @@ pub(crate) fn nest(keys: &Keys, ways: &[Vec<Entry>]) -> Result<(Entry, Vec<Blob>
     Ok((root, nodes))
 }
 
-/// Rebuilds the entry with which all `ways` begin. A way that ends there keeps its whole content.
+/// Rebuilds the entry with which all `ways` begin. A chain that ends there keeps its whole content.
 fn merge_ways(
     keys: &Keys,
     encryptor: &mut ChunkEncryptor,

@@ -165,6 +165,7 @@ impl Search {
                         Err(RepoError::corrupt("directories are nested deeper than the format allows"))
                     }
                     Some(scanned) => Ok(scanned),
+                    // The batch did not bring this node intact. A single read tries its other copies.
                     None => view.trees.names(&node.branch).await.map(|names| self.query.scan(&node, names)),
                 };
                 let scanned = match scanned {
@@ -199,6 +200,7 @@ impl Search {
 
     /// The matches, sorted by path.
     pub fn finish(mut self) -> Vec<FoundPath> {
+        // Parents come after their children, so popping passes each set of snapshots down to the versions.
         while let Some(hit) = self.hits.pop() {
             for below in hit.below {
                 self.hits[below].snapshots.add_all(&hit.snapshots);
@@ -292,11 +294,11 @@ impl Search {
         let merges_directories = self.query.predicate.is_some();
         let is_same = |version: &Version| match (&version.entry.what, &entry.what) {
             (What::Directory { .. }, What::Directory { .. }) if merges_directories => true,
-            (known, new) => known == new,
+            (recorded, new) => recorded == new,
         };
         let versions = &mut self.found[at];
-        if let Some(known) = versions.iter().rposition(is_same) {
-            return Some((at, known));
+        if let Some(version_position) = versions.iter().rposition(is_same) {
+            return Some((at, version_position));
         }
         versions.push(Version { entry, snapshots: SnapshotSet::default() });
         Some((at, versions.len() - 1))
@@ -304,8 +306,9 @@ impl Search {
 
     /// Stores the result of a node, and returns its position in `hits` if it leads to a match.
     fn remember(&mut self, Frame { key, hit, .. }: Frame) -> Option<usize> {
-        let position = (!hit.versions.is_empty() || !hit.below.is_empty()).then_some(self.hits.len());
-        if position.is_some() {
+        let leads_to_match = !hit.versions.is_empty() || !hit.below.is_empty();
+        let position = leads_to_match.then_some(self.hits.len());
+        if leads_to_match {
             self.hits.push(hit);
         }
         if self.visited.len() < NODES_REMEMBERED_MAX {

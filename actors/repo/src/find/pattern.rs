@@ -115,7 +115,10 @@ impl NamePattern {
 
     /// The names with which every matching path starts.
     pub(super) fn fixed_names(&self) -> Vec<Blob> {
-        let Some(anchored) = self.text.strip_prefix('/').filter(|_| !self.ignores_case) else { return Vec::new() };
+        let Some(anchored) = self.text.strip_prefix('/') else { return Vec::new() };
+        if self.ignores_case {
+            return Vec::new();
+        }
         // A name outside ASCII may be stored in another Unicode form.
         let names = anchored.split('/').take_while(|name| name.is_ascii() && !name.contains(WILDCARDS));
         names.map(|name| Blob(name.as_bytes().to_vec())).collect()

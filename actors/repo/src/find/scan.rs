@@ -11,7 +11,7 @@ use protocol::{
 
 use crate::{context::Context, decrypt::ChunkDecryptor, error::RepoError, keys::Keys, paths, spelling};
 
-/// The number of nodes in one job, which is enough to be worth a switch of threads.
+/// The number of nodes in one task, which is enough to be worth a switch of threads.
 const NODES_PER_JOB: usize = 32;
 
 /// Whether an entry with this absolute path is a match.
@@ -19,7 +19,7 @@ pub(crate) type Predicate = Box<dyn Fn(&[u8], &Entry) -> bool + Send + Sync>;
 
 /// The names that a search looks for.
 pub(super) struct Query {
-    /// `None` if the only match is the path that `route` names.
+    /// `None` if the only match is the path that `start_path` names.
     pub predicate: Option<Predicate>,
     /// The names that lead to the part of the tree that is searched.
     pub route: Vec<Blob>,
@@ -109,12 +109,12 @@ impl Query {
         scanned
     }
 
-    /// A route that starts with a Windows drive may be typed in any case.
+    /// A start path that begins with a Windows drive may be typed in any case.
     fn ignores_case(&self) -> bool {
         self.route.first().is_some_and(|name| paths::drive_directory(&name.0).is_some())
     }
 
-    /// Drops the entries that lead away from the route. The exact spelling is preferred.
+    /// Drops the entries that lead away from the start path. The exact spelling is preferred.
     fn on_route(&self, depth: usize, mut entries: Vec<Entry>) -> Vec<Entry> {
         if let Some(name) = self.route.get(depth) {
             let any_case = self.ignores_case() && entries.iter().all(|entry| entry.name != *name);
@@ -123,14 +123,15 @@ impl Query {
         entries
     }
 
-    /// The branches of a directory to search. On the route, only the one that can hold the next name is needed.
+    /// The branches of a directory to search. On the start path, only the one that can hold the next name is needed.
     pub fn needed(&self, directory: &[u8], depth: usize, branches: &[Branch]) -> Vec<Pending> {
-        let needed = match self.route.get(depth).filter(|_| !self.ignores_case()) {
-            Some(name) => {
+        let needed = match self.route.get(depth) {
+            // Branches are sorted by exact name, so another spelling may be in any of them.
+            Some(name) if !self.ignores_case() => {
                 let end = branches.partition_point(|branch| branch.first <= *name);
                 &branches[end.saturating_sub(1)..end]
             }
-            None => branches,
+            _ => branches,
         };
         needed.iter().map(|branch| Pending { directory: directory.to_vec(), depth, branch: branch.clone() }).collect()
     }

@@ -95,6 +95,7 @@ impl Index {
         let runs = absent.chunk_by(|one, next| one + 1 == *next);
         let downloads: Vec<_> = runs.map(|run| self.download_run::<R>(opened, run)).collect();
         let mut downloaded = try_join_all(downloads).await?.into_iter().flatten();
+        // The downloads are in the order of the absent blocks, so each fills the next gap.
         Ok(local.into_iter().filter_map(|rows| rows.or_else(|| downloaded.next())).collect())
     }
 

@@ -72,7 +72,9 @@ impl Blocks {
         self.uses += 1;
         if self.by_key.len() >= probe::limit(Limit::OpenIndexBlocks, limits::INDEX_BLOCKS_OPEN_MAX) {
             let oldest = self.by_key.iter().min_by_key(|(_, (used, _))| *used).map(|(key, _)| *key);
-            oldest.and_then(|key| self.by_key.remove(&key));
+            if let Some(oldest) = oldest {
+                self.by_key.remove(&oldest);
+            }
         }
         self.by_key.insert(key, (self.uses, rows));
     }

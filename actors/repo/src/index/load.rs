@@ -34,7 +34,7 @@ impl Index {
         }
     }
 
-    /// Reads a head, and reads it again if it is unusable and a copy of the storage has the segment intact.
+    /// Reads a header, and reads it again if it is unusable and a copy of the storage has the segment intact.
     async fn read_intact_head(&self, named: &Named) -> Result<Arc<Opened>, RepoError> {
         let read = self.read_head(named).await;
         let is_damaged = read.as_ref().is_err_and(|error| matches!(error.kind, Kind::Corrupt | Kind::Invalid));
@@ -59,14 +59,15 @@ impl Index {
         let key = self.context.keys.segment(name);
         let mut bytes = self.read_segment(name, 0..HEAD_GUESS).await?;
         let head_end = index::head_end(&bytes).map_err(|error| RepoError::decoding(key, error))?;
-        if bytes.len() as u64 == HEAD_GUESS && HEAD_GUESS < head_end {
+        let is_header_longer = bytes.len() as u64 == HEAD_GUESS && HEAD_GUESS < head_end;
+        if is_header_longer {
             bytes = self.read_segment(name, 0..head_end).await?;
         }
         let end = (head_end as usize).min(bytes.len());
         let segment = self.open_head(named, &bytes[..end])?;
         self.context.cache.insert(cache_name, Bytes::copy_from_slice(&bytes[..end]));
         let opened = Opened { name, segment };
-        // Some blocks may have come with the head. Each is authenticated when it is used.
+        // Some blocks may have come with the header. Each is authenticated when it is used.
         self.keep::<ChunkRow>(&opened, &bytes);
         self.keep::<PackRow>(&opened, &bytes);
         Ok(Arc::new(opened))

@@ -5,8 +5,6 @@
 //! does not match.
 //! Lookups are batched and sorted by id, so each header and block is needed once per batch.
 //!
-//! A home is the location of a chunk in a pack, and a head is the header of a segment.
-//!
 //! Invariant: a backup uses only the segments passed to [`Index::new`] and those that it added. A read-only job also
 //! uses a [`FallbackIndex`] and, without orchestrators, the packs' own tables. Data from a cache or store is checked
 //! against its author's signature. Suspect or damaged packs are used only by read-only jobs, as a last resort.
@@ -55,7 +53,7 @@ use crate::{
 
 /// Segments that are searched at the same time.
 const READS_IN_FLIGHT: usize = 8;
-/// Heads that are read at the same time, once the newest segments have not been enough.
+/// Headers that are read at the same time, once the newest segments have not been enough.
 const HEADS_IN_FLIGHT: usize = 32;
 
 /// The location of a chunk.
@@ -258,6 +256,7 @@ impl Index {
         let mut wanted = Wanted::new(ids, all);
         self.ask_segments(&mut wanted).await?;
         if wanted.misses() {
+            // The index may be incomplete while a cluster republishes it, so wait for new segments.
             self.ask_later(&mut wanted, true).await?;
         }
         if wanted.misses() {
@@ -350,17 +349,18 @@ impl Index {
 
     /// Loads the headers of these segments in groups and searches them, until no chunk is wanted any more. The first
     /// group is small, because the newest segments answer most lookups.
-    async fn ask_all(&self, named: &[Named], wanted: &mut Wanted<'_>) -> Result<(), RepoError> {
-        let (newest, others) = named.split_at(named.len().min(READS_IN_FLIGHT));
+    async fn ask_all(&self, segments: &[Named], wanted: &mut Wanted<'_>) -> Result<(), RepoError> {
+        let (newest, others) = segments.split_at(segments.len().min(READS_IN_FLIGHT));
         for group in std::iter::once(newest).chain(others.chunks(HEADS_IN_FLIGHT)) {
             if wanted.is_done() {
                 break;
             }
             let asked: Vec<Named> =
-                group.iter().filter(|named| !wanted.in_range_of(named).is_empty()).copied().collect();
-            let heads = stream::iter(asked.clone()).map(|named| self.opened(named)).buffered(HEADS_IN_FLIGHT);
+                group.iter().filter(|listed| !wanted.in_range_of(listed).is_empty()).copied().collect();
+            let heads = stream::iter(asked.clone()).map(|listed| self.opened(listed)).buffered(HEADS_IN_FLIGHT);
             let opened: Vec<_> = heads.try_collect().await?;
-            let readable: Vec<_> = asked.into_iter().zip(opened).filter_map(|(named, it)| Some((named, it?))).collect();
+            let readable: Vec<_> =
+                asked.into_iter().zip(opened).filter_map(|(listed, header)| Some((listed, header?))).collect();
             self.ask(&readable, wanted).await?;
             lock(&self.heads).trim(limits::INDEX_HEADS_BYTES_MAX);
         }
@@ -382,6 +382,7 @@ impl Index {
         }
         self.ask_round(segments, first_round, wanted).await?;
 
+        // A filter has false positives, so the chunks that are still missing are sought in their other candidates.
         let still_open = second_round.iter().map(|it| select(it, |number| wanted.needs(number))).collect();
         self.ask_round(segments, still_open, wanted).await?;
         wanted.close_found();

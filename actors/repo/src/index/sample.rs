@@ -43,6 +43,7 @@ impl Index {
     /// chunks of that pack.
     pub async fn check_sample(&self) -> Result<(), RepoError> {
         let mut taken = std::mem::take(&mut *lock(&self.sample)).taken;
+        // Drop the chunks that would exceed the limit on downloads.
         let mut bytes_left = limits::SAMPLE_BYTES_MAX;
         taken.retain(|(_, home)| match bytes_left.checked_sub(u64::from(home.len)) {
             Some(left) => {

@@ -42,10 +42,12 @@ impl Index {
     /// then no entry of an earlier snapshot may be reused.
     pub async fn suspects(&self, lost_packs: &BTreeSet<ObjectName>) -> Result<Option<Suspects>, RepoError> {
         let mut lost = BTreeSet::new();
-        for named in self.named.iter().copied().filter(|_| !lost_packs.is_empty()) {
+        let segments_to_search = if lost_packs.is_empty() { &[] } else { self.named.as_slice() };
+        for &named in segments_to_search {
             match self.opened(named).await? {
                 Some(opened) => self.lost_in(&opened, lost_packs, &mut lost).await?,
                 None if self.segments.suspects.contains(&named.name) => {}
+                // An unreadable segment may hide chunks of the lost packs.
                 None => return Ok(None),
             }
             super::lock(&self.heads).trim(limits::INDEX_HEADS_BYTES_MAX);
@@ -88,7 +90,10 @@ impl Index {
                 pack_numbers.extend(at.map(|at| segment.first_row::<PackRow>(block) + at as u32));
             }
         }
-        for block in (0..segment.blocks::<ChunkRow>()).filter(|_| !pack_numbers.is_empty()) {
+        if pack_numbers.is_empty() {
+            return Ok(());
+        }
+        for block in 0..segment.blocks::<ChunkRow>() {
             let rows = self.rows::<ChunkRow>(opened, block).await?;
             lost.extend(rows.iter().filter(|row| pack_numbers.contains(&row.pack)).map(|row| row.id));
         }

@@ -82,9 +82,9 @@ impl Tables {
 
     /// The candidate locations of a chunk.
     pub fn homes(&self, id: &ChunkId) -> impl Iterator<Item = Home> {
-        let lead = lead(id);
-        let start = self.rows.partition_point(|row| row.lead < lead);
-        let rows = self.rows[start..].iter().take_while(move |row| row.lead == lead);
+        let prefix = lead(id);
+        let start = self.rows.partition_point(|row| row.lead < prefix);
+        let rows = self.rows[start..].iter().take_while(move |row| row.lead == prefix);
         rows.map(|row| Home { pack: self.packs[row.pack as usize], offset: row.offset, len: row.len })
     }
 }

@@ -100,8 +100,10 @@ impl Gaps {
     ) -> Result<Self, RepoError> {
         let snapshot = lookup.snapshot;
         let mut roles = named.0.clone();
-        for root in uncovered.roots().filter(|_| follows_gaps) {
-            assign(&mut roles, root.into(), Role::Wanted);
+        if follows_gaps {
+            for root in uncovered.roots() {
+                assign(&mut roles, root.into(), Role::Wanted);
+            }
         }
         for problem in losses(snapshot) {
             assign(&mut roles, problem.path.as_str().into(), Role::Reported);
@@ -116,6 +118,7 @@ impl Gaps {
         for (path, role) in roles {
             match lookup.find(&path).await? {
                 Found::Entry(entry) if is_hollow(lookup, &entry, role).await => gaps.hollow.push(path),
+                // A path that only others want, and that the backup did not omit, had been deleted. That is no gap.
                 Found::Absent { is_omitted } if is_omitted || role != Role::Wanted => {
                     gaps.add_absent(lookup, path).await?;
                 }

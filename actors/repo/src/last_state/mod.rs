@@ -148,8 +148,10 @@ impl<'a> LastState<'a> {
         new_hollow.retain(|path| uncovered.contains(path) && !self.hollow.contains(path));
         let known_borders = self.hollow.iter().map(|path| (path.clone(), false));
         let borders = new_hollow.iter().map(|path| (path.clone(), true)).chain(known_borders).collect();
-        let mut region = Region::of_borders(borders).intersection(&uncovered).minus(&covered).union(&supplied);
+        let hollow_region = Region::of_borders(borders).intersection(&uncovered).minus(&covered);
+        let mut region = hollow_region.union(&supplied);
 
+        // Supply the names that the layers of other jobs have excluded.
         let mut takeovers = BTreeMap::<usize, Takeover>::new();
         for (position, directory) in self.completable_by(snapshot) {
             let takeover = takeovers.entry(*position).or_default();

@@ -72,8 +72,9 @@ impl PartialDirectory {
     /// Returns `None` for a directory that omits nothing, or lies outside `area`.
     async fn read(view: &View, path: PathBuf, entry: &Entry, area: &Region) -> Result<Option<Self>, RepoError> {
         let What::Directory { content } = &entry.what else { return Ok(None) };
-        let omitted = match omissions(entry).filter(|_| area.contains(&path)) {
+        let omitted = match omissions(entry) {
             None => return Ok(None),
+            Some(_) if !area.contains(&path) => return Ok(None),
             Some(Omissions::Unknown) => None,
             Some(Omissions::Names(digests)) => Some(digests.into_iter().collect()),
         };
@@ -112,6 +113,7 @@ impl PartialDirectory {
         for entry in page.entries.iter().filter(|entry| self.omits(&entry.name.0)) {
             let path = paths::join(&self.path, &entry.name);
             let is_file = matches!(entry.what, What::File { .. });
+            // A journal is never supplied by itself. It follows its database below.
             if !region.contains(&path) || is_file && is_journal(&entry.name.0) {
                 continue;
             }

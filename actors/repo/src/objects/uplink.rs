@@ -224,7 +224,10 @@ impl UploadMeter {
     /// Records that the storage has acknowledged the object. That gives a rate which no buffer distorts.
     pub fn stored(&self) {
         let began = self.attempt.lock().unwrap_or_else(PoisonError::into_inner).began;
-        let Some(began) = began.filter(|_| self.len >= MEASURED_BYTES_MIN) else { return };
+        let Some(began) = began else { return };
+        if self.len < MEASURED_BYTES_MIN {
+            return;
+        }
         let now = self.uplink.mark();
         let measured = now.rate_since(began);
         // A short upload may not have filled the link.

@@ -40,7 +40,10 @@ pub(super) async fn granted_excerpt(
         Filter::Granted.mask_entry(keys, user, entry);
         ways.push(way);
     }
-    let Some(first) = user.granted.first().filter(|_| !ways.is_empty()) else { return Ok(None) };
+    if ways.is_empty() {
+        return Ok(None);
+    }
+    let Some(first) = user.granted.first() else { return Ok(None) };
 
     let (root, nodes) = excerpt::nest(keys, &ways)?;
     let mut manifest = excerpt::manifest(snapshot, first, root);

@@ -1,7 +1,7 @@
 //! Serves a local user's own files to a process that has none of the client's keys.
 //!
 //! The agent opens each directory node for the user and removes the entries of others. The user's process runs the
-//! ordinary jobs over a [`Relay`](crate::Relay). `docs/design/own-files.md` has the rules.
+//! ordinary operations over a [`Relay`](crate::Relay). `docs/design/own-files.md` has the rules.
 //!
 //! Invariant: the key of a stored directory node never leaves this module unmasked. A user can therefore get the keys
 //! of a file's chunks only from an entry that has passed the filter.
@@ -129,6 +129,7 @@ pub async fn encrypted_chunks(view: &View, ids: &[ChunkId]) -> Result<Vec<Result
     let mut bytes = 0;
     for (id, home) in ids.iter().zip(view.index.find_all(ids).await?) {
         bytes += home.map_or(0, |home| home.len as usize);
+        // The first chunk is always answered, so that the caller makes progress.
         if count > 0 && bytes > limits::LOCAL_CHUNKS_BYTES_MAX {
             break;
         }
@@ -155,6 +156,7 @@ fn real_home(files: &dyn Files, home: &Path, filter: Filter) -> PathBuf {
     let mut real = paths::resolve_parents(files, home);
     let is_owned_by_root = filter != Filter::Profile && files.stat(&real).is_ok_and(|found| found.uid == 0);
     if is_owned_by_root {
+        // Only parents are resolved, so a dummy name makes the home directory one of them.
         real = paths::resolve_parents(files, &real.join("_"));
         real.pop();
     }

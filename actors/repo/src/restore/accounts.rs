@@ -35,6 +35,7 @@ pub async fn are_restored(
         return Ok(false);
     }
 
+    // If the target has no such file, no overwrite policy can keep one.
     let Some(target) = prepared.directory.clone() else { return Ok(true) };
     let Ok(found) = context.run(move || destination::stat_below(target, below)).await else { return Ok(true) };
     let wanted = prepared.rights.attributes(Kind::File, &entry.attributes, 0, Vec::new(), &mut Left::default());

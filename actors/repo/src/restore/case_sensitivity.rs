@@ -29,6 +29,7 @@ impl CaseSensitivity {
     pub fn check(&mut self, destination: &Destination) -> io::Result<()> {
         let name = destination.name()?.as_os();
         if self.is_sensitive.is_none() && name.as_bytes().iter().any(u8::is_ascii_alphabetic) {
+            // The entry exists, so the directory ignores case if the name is also found in the opposite case.
             self.is_sensitive = Some(destination.directory.stat(Name::new(&swapped(name))?).is_err());
         }
         if self.is_sensitive != Some(false) && is_plain(name.as_bytes()) {

@@ -85,6 +85,7 @@ pub fn compare_start(keys: Arc<Keys>, destination: &Destination, found: &Metadat
             break;
         }
         let is_same = comparer.is_same(&mut *source, &at).unwrap_or(false);
+        // Zeros are what a power failure leaves, and no sign of an edit.
         if !is_same && !comparer.is_zero(&mut *source, at.offset, end).unwrap_or(false) {
             return Start::Different;
         }
@@ -123,7 +124,8 @@ impl Comparer {
         if part.last {
             partial.close_reader();
         }
-        if part.first && part.pieces.first().is_some_and(|at| !at.is_resumed) {
+        let has_nothing_to_resume = part.first && part.pieces.first().is_some_and(|at| !at.is_resumed);
+        if has_nothing_to_resume {
             drop(partial.take_writer());
             placed.partial = None;
             // If it stays, it is replaced when the file is written.
@@ -156,6 +158,7 @@ impl Comparer {
         if let Some(chunk_key) = chunk_key {
             return Ok(chunk_key.of(&self.buffer) == reference.key);
         }
+        // A guest cannot derive the key, and encrypts the local bytes to compare the id instead.
         if self.encryptor.is_none() {
             self.encryptor = ChunkEncryptor::new(self.keys.domain.codec).ok();
         }

@@ -83,6 +83,7 @@ pub fn copy_range(
         && let Some(data) = source.data_after(at)?.filter(|data| data.start < range.end)
     {
         at = data.end.min(range.end);
+        // Only whole blocks can be cloned. The bytes before and after them are copied.
         let blocks_start = data.start.next_multiple_of(CLONE_ALIGNMENT).min(at);
         let blocks_end = (at - at % CLONE_ALIGNMENT).max(blocks_start);
         copy_bytes(source, target, data.start..blocks_start, written)?;

@@ -63,9 +63,11 @@ impl DataDirGuard {
         let mut previous = None;
         for _ in 0..DEPTH_MAX {
             path.push("..");
-            let Some(parent) = Opened::at(files, &path).filter(|it| previous != Some(Identity::of(&it.found))) else {
+            let Some(parent) = Opened::at(files, &path) else { break };
+            // The root is its own parent.
+            if previous == Some(Identity::of(&parent.found)) {
                 break;
-            };
+            }
             previous = Some(Identity::of(&parent.found));
             parents.push(parent);
         }

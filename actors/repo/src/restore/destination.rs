@@ -165,10 +165,12 @@ pub fn replace<T>(
     match found {
         None => make(destination),
         Some(Kind::Directory) => {
+            // A rename cannot put another kind of entry in place of a directory.
             destination.remove().map_err(in_the_way)?;
             make(destination)
         }
         Some(_) => {
+            // The existing entry stays until its replacement is complete.
             let temporary = destination.temporary();
             temporary.clear()?;
             let made = make(&temporary).and_then(|made| temporary.rename(destination).map(|()| made));
@@ -248,7 +250,8 @@ pub fn has_attributes(held: &dyn Handle, rights: &Rights, found: &Metadata, want
 /// Whether a file has unexpected hard links or is foreign, and so must not be changed in place. A user who can rename
 /// entries could have moved any file here, and would gain access to it.
 pub fn is_unsafe_in_place(found: &Metadata, wanted: &Attributes, links: u64) -> bool {
-    (found.links > 1 && links == 1) || is_foreign(found, wanted)
+    let has_unexpected_links = found.links > 1 && links == 1;
+    has_unexpected_links || is_foreign(found, wanted)
 }
 
 /// Whether the file's owner, group or mode grants write access that `wanted` does not. Such a user may have it open or
@@ -256,7 +259,8 @@ pub fn is_unsafe_in_place(found: &Metadata, wanted: &Attributes, links: u64) -> 
 pub fn is_foreign(found: &Metadata, wanted: &Attributes) -> bool {
     wanted.owner.is_some_and(|(owner, group)| {
         let others_write = found.mode & !wanted.mode & OTHERS_WRITE != 0;
-        owner != found.uid || others_write || group != found.gid && found.mode & GROUP_WRITES != 0
+        let other_group_writes = group != found.gid && found.mode & GROUP_WRITES != 0;
+        owner != found.uid || others_write || other_group_writes
     })
 }
 

@@ -1,6 +1,6 @@
 //! Writes restored files.
 //!
-//! A wave is a batch of files that are fetched and written together, and a part is the portion of one file in a wave.
+//! The files of a batch are fetched and written together. A part is the portion of one file in a batch.
 //!
 //! Invariant: an existing file stays until its replacement is complete. A power failure during the restore can still
 //! lose both, which the next restore repairs. A file that spans waves or replaces an entry is written under a temporary
@@ -64,10 +64,8 @@ fn is_zeros(bytes: &[u8]) -> bool {
 impl PartWriter {
     /// Writes one part of a file, and finishes the file if it is the last. The parts of a file must come in order.
     pub fn part(&mut self, planned: PlannedPart) {
-        let mut writing = match self.open.take_if(|_| !planned.part.first) {
-            Some(open) => open,
-            None => self.begin(&planned),
-        };
+        let continued = if planned.part.first { None } else { self.open.take() };
+        let mut writing = continued.unwrap_or_else(|| self.begin(&planned));
 
         for at in &planned.part.pieces {
             if !self.is_retry {
@@ -131,6 +129,7 @@ impl PartWriter {
             return writing;
         }
         match planned.target_state {
+            // The mode marks a file as unfinished, so writing in place is safe only where modes are stored.
             TargetState::New if planned.part.last && self.rights.modes => match planned.destination.create_file() {
                 Ok(handle) => writing.handle = Some(begun(handle, planned)),
                 Err(error) => writing.give_up(&error, 0),
@@ -169,6 +168,7 @@ impl PartWriter {
             return;
         }
 
+        // Nothing is created until a piece differs from the existing file.
         if writing.handle.is_none() {
             if same {
                 return;
@@ -193,6 +193,7 @@ impl PartWriter {
             Piece::List(_) => None,
         };
         let reason = match plain {
+            // The zeros of a device image become holes.
             Some(Ok(plain)) if planned.part.is_image && is_zeros(plain) => return,
             Some(Ok(plain)) => match handle.write_at(offset, plain) {
                 Ok(()) => {
@@ -220,7 +221,9 @@ impl PartWriter {
         {
             writing.give_up(&error, 0);
         }
-        if let Some(range) = writing.unchanged.take().filter(|_| writing.failed.is_none()) {
+        if let Some(range) = writing.unchanged.take()
+            && writing.failed.is_none()
+        {
             self.copy(planned, writing, range);
         }
     }
@@ -250,6 +253,7 @@ impl PartWriter {
     /// Completes a file after its last piece. If every piece matched the existing file, that usually only gets its
     /// attributes. Otherwise the new file gets its length, attributes and name, or is reported as damaged.
     fn finish(&mut self, planned: &PlannedPart, writing: &mut Writing) {
+        // Without a handle, no piece has differed from the existing file.
         if let (None, TargetState::Amend(found)) = (&writing.handle, &planned.target_state) {
             if let Some(reason) = writing.reason.take() {
                 return self.finish_damaged(planned, writing, &reason);
@@ -359,6 +363,7 @@ impl PartWriter {
         }
 
         if !writing.is_new {
+            // Replacing a file may have freed some of the quota.
             self.write_failures.freed();
         }
         if has_filled_holes {

@@ -56,7 +56,7 @@ impl First {
 }
 
 /// The role of an entry in its hard link group.
-pub enum Relation {
+pub enum LinkRelation {
     /// It has no other links, or they are not tracked.
     Alone,
     /// This is the first name of the file.
@@ -67,7 +67,7 @@ pub enum Relation {
 
 /// The hard link groups that still expect links.
 #[derive(Default)]
-pub struct Links {
+pub struct HardLinks {
     /// Keyed by volume, inode and a hash of content and owner. The hash separates links whose file changed during the
     /// backup, and files that reused an inode number.
     groups: BTreeMap<(u32, u64, [u8; 16]), Group>,
@@ -86,11 +86,11 @@ struct Group {
 /// The memory used by a group, excluding its path.
 const GROUP_BYTES: usize = 240;
 
-impl Links {
+impl HardLinks {
     /// Adds `path` to its hard link group and returns its role.
-    pub fn relate(&mut self, path: &Path, attributes: &Attributes, what: &What) -> Relation {
+    pub fn relate(&mut self, path: &Path, attributes: &Attributes, what: &What) -> LinkRelation {
         if attributes.links < 2 {
-            return Relation::Alone;
+            return LinkRelation::Alone;
         }
 
         let Attributes { uid, gid, .. } = attributes;
@@ -107,18 +107,18 @@ impl Links {
                 {
                     self.bytes -= group.bytes;
                 }
-                Relation::Further(first)
+                LinkRelation::Further(first)
             }
             None => {
                 let bytes = GROUP_BYTES + path.as_os_str().len();
                 if self.bytes + bytes > limits::RESTORE_LINKS_BYTES_MAX {
                     self.parted += 1;
-                    return Relation::Alone;
+                    return LinkRelation::Alone;
                 }
                 self.bytes += bytes;
                 let first = First::new(path);
                 self.groups.insert(key, Group { first: first.clone(), left: attributes.links - 1, bytes });
-                Relation::First(first)
+                LinkRelation::First(first)
             }
         }
     }
@@ -131,24 +131,26 @@ mod tests {
     #[test]
     fn a_group_is_forgotten_with_its_last_name() {
         let attributes = Attributes { inode: 7, links: 3, ..Attributes::default() };
-        let mut links = Links::default();
-        let name = |links: &mut Links, path: &str| links.relate(path.as_ref(), &attributes, &What::Fifo);
-        assert!(matches!(name(&mut links, "/a"), Relation::First(first) if first.path() == Path::new("/a")));
+        let mut links = HardLinks::default();
+        let name = |links: &mut HardLinks, path: &str| links.relate(path.as_ref(), &attributes, &What::Fifo);
+        assert!(matches!(name(&mut links, "/a"), LinkRelation::First(first) if first.path() == Path::new("/a")));
         for further in ["/b", "/c"] {
-            assert!(matches!(name(&mut links, further), Relation::Further(first) if first.path() == Path::new("/a")));
+            assert!(
+                matches!(name(&mut links, further), LinkRelation::Further(first) if first.path() == Path::new("/a"))
+            );
         }
         assert!(links.groups.is_empty() && links.bytes == 0);
     }
 
     #[test]
     fn link_table_stays_within_its_memory_limit() {
-        let mut links = Links::default();
+        let mut links = HardLinks::default();
         let path = |number: usize| format!("/{}{number:06}", "x".repeat(3993));
         let room = limits::RESTORE_LINKS_BYTES_MAX / (GROUP_BYTES + 4000);
         for number in 0..room + 2 {
             let attributes = Attributes { inode: number as u64, links: 2, ..Attributes::default() };
             let relation = links.relate(path(number).as_ref(), &attributes, &What::Fifo);
-            assert_eq!(matches!(relation, Relation::First(_)), number < room, "{number} of {room}");
+            assert_eq!(matches!(relation, LinkRelation::First(_)), number < room, "{number} of {room}");
         }
         assert_eq!(links.parted, 2);
     }
@@ -156,9 +158,9 @@ mod tests {
     #[test]
     fn names_are_joined_with_those_that_have_the_same_content() {
         let attributes = Attributes { inode: 7, links: 4, ..Attributes::default() };
-        let mut links = Links::default();
+        let mut links = HardLinks::default();
         let mut name = |path: &str, what| match links.relate(path.as_ref(), &attributes, &what) {
-            Relation::Further(first) => Some(first.path()),
+            LinkRelation::Further(first) => Some(first.path()),
             _ => None,
         };
         assert_eq!([name("/a", What::Fifo), name("/b", What::Socket)], [None, None]);
@@ -167,10 +169,10 @@ mod tests {
 
     #[test]
     fn entries_with_different_owners_are_not_linked() {
-        let mut links = Links::default();
+        let mut links = HardLinks::default();
         let mut joined = |uid, gid| {
             let attributes = Attributes { inode: 7, links: 9, uid, gid, ..Attributes::default() };
-            matches!(links.relate("/f".as_ref(), &attributes, &What::Fifo), Relation::Further(_))
+            matches!(links.relate("/f".as_ref(), &attributes, &What::Fifo), LinkRelation::Further(_))
         };
         assert!(!joined(1000, 1000) && joined(1000, 1000));
         assert!(!joined(0, 1000) && !joined(1000, 0));

@@ -58,6 +58,7 @@ impl Journals {
     /// Records a file of the snapshot and the entry that is `kept` in its place. Returns false if it must not be
     /// restored, because it is the journal of a kept database.
     pub fn admit(&mut self, file: &Destination, kept: Option<&Metadata>, part: &Part) -> bool {
+        // Names come in order, so a file is forgotten once its journals can no longer follow.
         for paths in [&mut self.kept, &mut self.restored] {
             paths.retain(|path| file.path.as_os_str().as_bytes().starts_with(path.as_os_str().as_bytes()));
         }
@@ -72,6 +73,7 @@ impl Journals {
                 self.restored.push(file.path.clone());
                 self.find_beside(file);
             }
+            // The kept file matches the snapshot, so it counts as restored.
             Some(found) if found.len == part.len && found.mtime == part.attributes.mtime => {
                 self.stale.remove(&file.path);
                 self.restored.push(file.path.clone());

@@ -1,4 +1,4 @@
-//! The restore job, which processes files in memory-bounded batches called waves.
+//! The restore, which processes files in memory-bounded batches.
 //!
 //! While one wave is written, the chunks of the next ones are fetched, and later waves are planned by walking the
 //! snapshot and inspecting the target.
@@ -97,7 +97,8 @@ impl Overwrite {
         if let Self::Continue(continuation) = self {
             return continuation.keeps(found, wanted);
         }
-        !is_begun(found) && (self == Self::Never || self == Self::IfNewer && found.mtime >= wanted.mtime)
+        let is_up_to_date = found.mtime >= wanted.mtime;
+        !is_begun(found) && (self == Self::Never || self == Self::IfNewer && is_up_to_date)
     }
 }
 
@@ -272,6 +273,7 @@ impl RestoreOutcome {
     /// The problems that no limitation of the target explains.
     pub fn other_problems(&self) -> Problems {
         let count = self.problems.count.saturating_sub(self.limitations.problems.count);
+        // The problems of the limitations are at the end of the list.
         let named = self.problems.named.iter().take(usize::try_from(count).unwrap_or(usize::MAX));
         Problems { count, named: named.cloned().collect() }
     }

@@ -77,23 +77,27 @@ impl Owners {
     pub fn adapt(&self, entry: &mut Entry) {
         let attributes = &mut entry.attributes;
         if matches!(entry.what, What::File { .. }) {
-            let user = &self.users.others;
-            let group = &self.groups.others;
-            attributes.mode &= !if user.contains(&attributes.uid) { SETUID } else { 0 };
-            attributes.mode &= !if group.contains(&attributes.gid) { SETGID } else { 0 };
+            // A mistaken id belongs to another account here, whose privileges the file must not grant.
+            if self.users.others.contains(&attributes.uid) {
+                attributes.mode &= !SETUID;
+            }
+            if self.groups.others.contains(&attributes.gid) {
+                attributes.mode &= !SETGID;
+            }
         }
         let is_mistaken = |gid: u32| self.groups.others.contains(&gid);
         let has_mistaken_group = is_mistaken(attributes.gid);
         let is_narrowed = has_mistaken_group && self.keeps_ids && !matches!(entry.what, What::Symlink { .. });
-        let is_lost = |named: Option<u32>| named.map_or(is_narrowed, is_mistaken);
-        attributes.mode = narrow_groups(attributes.mode, &mut entry.xattrs, is_lost);
+        // `None` stands for the owning group, and `Some` for a group that an ACL names.
+        let loses_access = |acl_group: Option<u32>| acl_group.map_or(is_narrowed, is_mistaken);
+        attributes.mode = narrow_groups(attributes.mode, &mut entry.xattrs, loses_access);
 
         attributes.uid = self.users.now(attributes.uid);
         attributes.gid = if has_mistaken_group && !self.keeps_ids { NO_GROUP } else { self.groups.now(attributes.gid) };
         for list in entry.xattrs.iter_mut().filter(|xattr| is_access_list(xattr)) {
             for (is_user, id) in named(&mut list.value.0) {
-                let known = if is_user { &self.users } else { &self.groups };
-                *id = known.now(u32::from_le_bytes(*id)).to_le_bytes();
+                let mapping = if is_user { &self.users } else { &self.groups };
+                *id = mapping.now(u32::from_le_bytes(*id)).to_le_bytes();
             }
         }
     }

@@ -26,12 +26,14 @@ pub async fn restore(
 ) -> Result<RestoreOutcome, RepoError> {
     let start = job.path.as_deref().unwrap_or(Path::new("/"));
     let rights = prepared.rights;
+    // The last created directory is the target, so pair them with their paths from the inside out.
     let created: Vec<_> = std::mem::take(&mut prepared.created).into_iter().rev().zip(job.target.ancestors()).collect();
     let mut outcome = RestoreOutcome::default();
 
     for (directory, path) in created.into_iter().rev() {
         let is_target = path == job.target;
-        let mut parents = start.ancestors().skip(1).take(if is_target { is_single_file.into() } else { usize::MAX });
+        let candidates_max = if is_target { usize::from(is_single_file) } else { usize::MAX };
+        let mut parents = start.ancestors().skip(1).take(candidates_max);
         let Some(parent) = parents.find(|parent| parent.parent().is_some() && path.ends_with(below_root(parent)))
         else {
             if !is_target {

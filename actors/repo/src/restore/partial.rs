@@ -40,6 +40,7 @@ impl PartialFile {
     fn open(temporary: &Destination, rights: &Rights) -> Option<Arc<Self>> {
         temporary.stat().ok()?.filter(|found| is_resumable(found, rights))?;
         let writer = temporary.directory.reopen_file(temporary.name().ok()?).ok()?;
+        // Check again through the handle, because the name may lead to another file by now.
         let found = writer.metadata().ok().filter(|found| is_resumable(found, rights))?;
         let reader = temporary.open().ok()?;
         if Identity::of(&reader.metadata().ok()?) != Identity::of(&found) {

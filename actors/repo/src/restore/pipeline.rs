@@ -104,6 +104,7 @@ impl Pipeline {
         while let Some(loaded) = next.take() {
             let has_files = !loaded.wave.parts.is_empty();
             let writing = write::write(&self.context, target, loaded, &self.progress);
+            // The next batches are fetched while this one is written.
             (target, next) = try_join(writing, loads.try_next()).await?;
             if has_files {
                 flusher.wave_written(&self.context, &target.disks);

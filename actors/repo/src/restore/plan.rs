@@ -41,7 +41,7 @@ use crate::{
     },
 };
 
-/// Runs the job.
+/// Prepares the target and the mapping of owners, and then runs the pipeline.
 pub async fn run(
     view: View,
     mut job: RestoreJob,
@@ -81,6 +81,7 @@ pub async fn run(
         has_accounts =
             Box::pin(accounts::are_restored(&context, (&view, &snapshot), &job, &chooser, &prepared)).await?;
     }
+    // The restored files must agree with the restored list of accounts, so their owners keep their ids.
     let unused_mapping = if has_accounts { std::mem::take(&mut owners) } else { Owners::default() };
 
     let downloads = Downloads::new(&view, job.downloads, job.memory_bytes);
@@ -90,7 +91,9 @@ pub async fn run(
         parents::restore(&context, (&view, &snapshot), &job, &owners, &mut prepared, is_single_file).await?;
     target.outcome.never_saved = snapshot.manifest.stats.problems;
     target.outcome.torn_files = super::torn_files::selected(&snapshot.manifest.problems, job.path.as_deref(), &chooser);
-    if let Some(directory) = found.as_ref().filter(|_| !is_single_file) {
+    if let Some(directory) = &found
+        && !is_single_file
+    {
         target.outcome.older.add(directory, &job.target);
     }
     target.outcome.cloud_only = CloudOnlyItems::at_start(&snapshot.manifest, found.as_ref(), &job.target, &chooser);
@@ -121,9 +124,12 @@ pub async fn run(
         // A dry run has not tried to set attributes, so it reports none as skipped.
         RestoreOutcome { left: Left::default(), ..target.outcome }
     } else {
-        if let Some(unlocked) = prepared.unlocked.as_mut().filter(|_| sets_target_mode) {
+        if let Some(unlocked) = &mut prepared.unlocked
+            && sets_target_mode
+        {
             unlocked.keep_current_mode();
         }
+        // This makes a read-only target read-only again.
         drop(prepared);
         target.end(&context, flusher, &job.target).await
     };
@@ -218,7 +224,8 @@ impl Planner {
         let rights = prepared.rights;
         let mut kept = None;
         let mut is_given_away = false;
-        if found.as_ref().is_none_or(|entry| !matches!(entry.what, What::Directory { .. })) {
+        let starts_at_directory = found.as_ref().is_some_and(|entry| matches!(entry.what, What::Directory { .. }));
+        if !starts_at_directory {
             prepared.check_owner(None, false, options, target)?;
             prepared.set_own_mode(options);
         }
@@ -347,7 +354,9 @@ impl DryRun {
                 TargetState::Amend(_) => None,
             };
 
-            if let Some(action) = action.filter(|_| !self.is_reported) {
+            if let Some(action) = action
+                && !self.is_reported
+            {
                 self.is_reported = true;
                 wave.outcome.files += 1;
                 self.listing.report(action, &destination.path);

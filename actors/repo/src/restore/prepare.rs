@@ -60,19 +60,19 @@ impl Prepared {
         options: &RestoreOptions,
         target: &Path,
     ) -> Result<(), RepoError> {
-        const EVERYBODYS: u32 = 0o1002;
+        const SHARED_STICKY: u32 = 0o1002;
         let Some(found) = &self.found else { return Ok(()) };
         let intended_owner = wanted.and_then(|wanted| Some(wanted.owner?.0));
         let is_foreign = ![Some(0), Some(self.rights.own.0), intended_owner].contains(&Some(found.uid));
+        let would_become_private = is_selected
+            && !self.is_empty
+            && !options.overwrite.keeps_all()
+            && found.mode & SHARED_STICKY == SHARED_STICKY
+            && wanted.is_some_and(|wanted| wanted.mode & SHARED_STICKY != SHARED_STICKY);
         let reason = if self.is_anybodys && is_foreign && !options.trust_directories {
             "belongs to another user, and any user could have created it. Restore to a new directory or, if nobody \
              else is working there, add --trust-directories"
-        } else if is_selected
-            && !self.is_empty
-            && !options.overwrite.keeps_all()
-            && found.mode & EVERYBODYS == EVERYBODYS
-            && wanted.is_some_and(|wanted| wanted.mode & EVERYBODYS != EVERYBODYS)
-        {
+        } else if would_become_private {
             "is shared by all users, and the restore would change its permissions: restore to a new directory inside \
              it"
         } else {
@@ -99,17 +99,21 @@ impl Prepared {
         let swap_risk = if self.is_empty { SwapRisk::Nobody } else { self.swap_risk };
         let found = self.found.as_ref();
         let is_another = found.is_some_and(|found| self.is_another(found, wanted, from, target));
-        let stays =
-            |found| toctou_guard::keeps_attributes(options.overwrite, held, &self.rights, (found, wanted), target);
-        let stays = found.is_some_and(stays);
+        let stays = found.is_some_and(|found| {
+            toctou_guard::keeps_attributes(options.overwrite, held, &self.rights, (found, wanted), target)
+        });
 
         let kept = swap_risk.keep(held, &self.rights, wanted, target, stays || is_another);
         let mut kept = kept.map_err(|error| refused(target, error))?;
-        if let Some(kept) = kept.as_mut().filter(|_| is_another && !options.overwrite.keeps_all()) {
+        if let Some(kept) = &mut kept
+            && is_another
+            && !options.overwrite.keeps_all()
+        {
             kept.problem = Some(ANOTHER);
         }
 
-        if let Some(found) = found.filter(|_| !is_selected)
+        if let Some(found) = found
+            && !is_selected
             && let Some(own) =
                 Kept::on_the_way(held, &self.rights, found, target).map_err(|error| refused(target, error))?
         {
@@ -160,7 +164,10 @@ impl Prepared {
     pub fn set_own_mode(&self, options: &RestoreOptions) {
         let is_shared = options.open_target && self.rights.all && self.rights.platform.has_owners();
         let mode = if is_shared { 0o755 } else { 0o700 };
-        let Some(held) = self.directory.as_deref().filter(|_| options.dry_run.is_none()) else { return };
+        if options.dry_run.is_some() {
+            return;
+        }
+        let Some(held) = self.directory.as_deref() else { return };
         if let Some(found) = held.metadata().ok().filter(super::is_begun)
             && let Ok(had) = toctou_guard::attributes(held, &found, &self.rights)
         {
@@ -195,7 +202,11 @@ pub fn prepare(
     // On Windows, files inherit their owner and rights even if an administrator restores them.
     let all = files.may_set_owner() && platform.target != System::Windows;
     let groups = files.own_groups();
-    let own = (files.own_user().filter(|_| !all).unwrap_or(0), groups.last().copied().unwrap_or(0));
+    let own_uid = match files.own_user() {
+        Some(uid) if !all => uid,
+        _ => 0,
+    };
+    let own = (own_uid, groups.last().copied().unwrap_or(0));
     let assumed = Rights { all, own, groups, modes: true, trusts_directories, platform };
 
     let Way { mut directory, mut swap_risk, mut within, missing } = match open(&**files, target) {
@@ -205,7 +216,7 @@ pub fn prepare(
                 target.display()
             )));
         }
-        way => way.map_err(fail)?,
+        resolved => resolved.map_err(fail)?,
     };
 
     let mut found = None;

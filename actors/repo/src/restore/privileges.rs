@@ -93,11 +93,13 @@ impl Rights {
             return files::Attributes { kind, mode, owner: Some((uid, gid)), group: None, mtime, xattrs, flags };
         }
 
+        // Without root's privileges, the owner, the locks and some extended attributes cannot be set.
         left.locks += u64::from(flags & LOCKS != 0);
         let keeps_user = uid == self.own.0;
         let keeps_both = keeps_user && self.is_member(gid);
         left.owners += u64::from(!keeps_both);
         let before = mode;
+        // The file gets another owner, whose privileges it must not grant.
         if kind == Kind::File && !keeps_user {
             mode &= !SETUID;
         }

@@ -106,6 +106,7 @@ impl Chooser {
             None if is_dir && self.may_contain_included(path) => Verdict::Way,
             None => Verdict::Out,
         };
+        // An entry must pass all filters, so the strictest verdict counts.
         let verdict = by_pattern.min(self.by_path(path, is_dir)).min(self.by_region(path, is_dir));
         self.has_selected.fetch_or(verdict == Verdict::In, Ordering::Relaxed);
         (verdict, by_pattern == Verdict::In)
@@ -211,13 +212,17 @@ impl Chooser {
         }
     }
 
-    /// The verdict of the selected subtrees: `In` inside one, and `Way` for a directory above one. Without any,
-    /// everything is `In`.
+    /// The verdict of the selected subtrees: `Selected` inside one, and `AncestorOnly` for a directory above one. Without any,
+    /// everything is `Selected`.
     fn by_path(&self, path: &Path, is_dir: bool) -> Verdict {
-        let here = |wanted: &PathBuf| match () {
-            () if path.starts_with(wanted) => Verdict::In,
-            () if is_dir && wanted.starts_with(path) => Verdict::Way,
-            () => Verdict::Out,
+        let here = |wanted: &PathBuf| {
+            if path.starts_with(wanted) {
+                Verdict::In
+            } else if is_dir && wanted.starts_with(path) {
+                Verdict::Way
+            } else {
+                Verdict::Out
+            }
         };
         if self.paths.is_empty() { Verdict::In } else { self.paths.iter().map(here).max().unwrap_or(Verdict::Out) }
     }
@@ -231,7 +236,11 @@ fn normalized(paths: &[PathBuf]) -> Vec<PathBuf> {
 /// Fails if an exclusion spells out the path at which the restore starts, or a directory above it. The walk tests only
 /// the names below the start.
 fn check_start(exclude: &[String], start: Option<&Path>, ignores_case: bool) -> Result<(), RepoError> {
-    let Some(start) = start.filter(|_| exclude.iter().all(|text| !text.starts_with('!'))) else { return Ok(()) };
+    let Some(start) = start else { return Ok(()) };
+    let has_exception = exclude.iter().any(|text| text.starts_with('!'));
+    if has_exception {
+        return Ok(());
+    }
     let is_above =
         |path: &Path| path.is_absolute() && path.parent().is_some() && spelling::starts_with(start, path, ignores_case);
     match exclude.iter().find(|text| is_above(Path::new(text))) {

@@ -79,6 +79,7 @@ pub fn withdraw(files: &dyn Files, target: &Path, continued: Overwrite, entries:
     // The restore reports a target that cannot be opened.
     let Ok(root) = files.directory(target) else { return withdrawal };
     let in_use = databases_in_use(&root, &entries);
+    // In reverse order, the contents of a directory are removed before it.
     for entry in entries.into_iter().rev() {
         let Ok((parent, name)) = destination::parent_below(root.clone(), &entry.restored) else { continue };
         if !parent.stat(name).is_ok_and(|found| entry.is(&found) && continued.may_have_made(&found)) {

@@ -98,15 +98,18 @@ impl SwapRisk {
         let found = held.metadata()?;
         let kept = |problem| Ok(Some(Kept { attributes: attributes(held, &found, rights)?, problem }));
         let is_guarded = rights.all && !rights.trusts_directories && self != Self::Nobody;
-        let Some((owner, _)) = wanted.owner.filter(|_| is_guarded) else {
-            return if stays { kept(None) } else { Ok(None) };
+        let owner = match wanted.owner {
+            Some((owner, _)) if is_guarded => owner,
+            _ => return if stays { kept(None) } else { Ok(None) },
         };
 
         let only_owner_can_swap = self == Self::One(found.uid) && owner == found.uid;
-        if only_owner_can_swap
+        // Its owner could forge the marker, so it counts only on a directory of this process.
+        let is_own_unfinished = super::is_begun(&found) && found.uid == rights.own.0;
+        let is_swap_harmless = only_owner_can_swap
             || has_access_of(held, rights, &found, wanted)?
-            || super::is_begun(&found) && found.uid == rights.own.0 && is_begun_at(held, path)?
-        {
+            || is_own_unfinished && is_begun_at(held, path)?;
+        if is_swap_harmless {
             return if stays { kept(None) } else { Ok(None) };
         }
 
@@ -119,7 +122,8 @@ impl SwapRisk {
             );
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, reason));
         }
-        if !stays && found.mode & !wanted.mode & 0o077 != 0 {
+        let is_more_permissive = found.mode & !wanted.mode & 0o077 != 0;
+        if !stays && is_more_permissive {
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, OPEN));
         }
         kept((!stays).then_some(RENAMED))
@@ -145,7 +149,11 @@ pub fn set_attributes_early(held: &dyn Directory, rights: &Rights, wanted: &Attr
 /// Additional permissions and a new owner are set only at the end, because that owner could otherwise swap root's
 /// directories for their own during the restore.
 pub fn close(held: &dyn Directory, rights: &Rights, wanted: &Attributes, path: &Path) {
-    let (Some((uid, gid)), Ok(found)) = (wanted.owner.filter(|_| rights.all), held.metadata()) else { return };
+    let Ok(found) = held.metadata() else { return };
+    if !rights.all {
+        return;
+    }
+    let Some((uid, gid)) = wanted.owner else { return };
     if has_access_of(held, rights, &found, wanted).unwrap_or(false) {
         return;
     }
@@ -338,7 +346,8 @@ fn resolve_up_to(files: &dyn Files, path: &Path, last: Option<Kind>) -> io::Resu
             continue;
         }
 
-        if found.uid != 0 || within.sticky || within.all != SwapRisk::Nobody {
+        let is_trusted_link = found.uid == 0 && !within.sticky && within.all == SwapRisk::Nobody;
+        if !is_trusted_link {
             let reason = format!(
                 "{} is a symbolic link that a user other than root could have created: restore to the link's target \
                  instead",
@@ -351,6 +360,7 @@ fn resolve_up_to(files: &dyn Files, path: &Path, last: Option<Kind>) -> io::Resu
             return Err(io::Error::other("it has too many levels of symbolic links"));
         }
 
+        // The link's target takes its place in the remaining names.
         let mut link_target = split(Path::new(&directory.read_link(Name::new(&name)?)?));
         link_target.append(&mut names);
         names = link_target;

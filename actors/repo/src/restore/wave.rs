@@ -16,7 +16,7 @@ use protocol::{
 use super::{
     Overwrite, destination,
     device::is_device_path,
-    hard_links::{First, Links, Relation},
+    hard_links::{First, HardLinks, LinkRelation},
     owners::Owners,
     privileges::{Left, Rights},
     select::{Chooser, Verdict},
@@ -60,7 +60,7 @@ pub struct WaveReader {
     levels: Vec<DirectoryFrame>,
     /// The file that the last wave did not finish.
     unfinished: Option<Unfinished>,
-    links: Links,
+    links: HardLinks,
 }
 
 struct DirectoryFrame {
@@ -108,7 +108,7 @@ impl WaveReader {
         images: Vec<PathBuf>,
     ) -> Self {
         let levels = Vec::new();
-        let links = Links::default();
+        let links = HardLinks::default();
         Self {
             context,
             target,
@@ -135,7 +135,9 @@ impl WaveReader {
                     return Ok(filling.walked);
                 }
             }
-            if filling.len >= len_max || filling.walked.steps.len() >= STEPS_MAX || filling.pieces >= PIECES_MAX {
+            let is_full =
+                filling.len >= len_max || filling.walked.steps.len() >= STEPS_MAX || filling.pieces >= PIECES_MAX;
+            if is_full {
                 return Ok(filling.walked);
             }
 
@@ -253,7 +255,8 @@ impl WaveReader {
             let path = match self.rights.platform.destination(&self.target, &level.path) {
                 Ok(path) => path,
                 Err(error) => {
-                    if !std::mem::replace(&mut level.is_refused, true) {
+                    if !level.is_refused {
+                        level.is_refused = true;
                         let reason = format!("nothing in it was restored: {error}; restore it by its own path");
                         filling.walked.outcome.limitations.add(Limitation::Name, &level.path, &reason);
                     }
@@ -289,7 +292,9 @@ impl WaveReader {
             return outcome.problems.add(&path, reason);
         }
         outcome.older.add(&entry, &path);
-        if let Some(xattr) = entry.xattrs.first().filter(|_| platform.target == System::Windows) {
+        if let Some(xattr) = entry.xattrs.first()
+            && platform.target == System::Windows
+        {
             outcome.note_unsupported(
                 &path,
                 &format!("the extended attribute {:?}", String::from_utf8_lossy(&xattr.name.0)),
@@ -299,9 +304,12 @@ impl WaveReader {
         let flags = entry.flags_on(platform.target);
         let link = entry.windows().link;
         self.owners.adapt(&mut entry);
-        let Some(kind) = kind_of(&entry.what).filter(|_| entry.understood().is_ok()) else {
-            let reason = "it has something that this program does not know: update nuthatch, and restore it again";
-            return filling.walked.outcome.problems.add(&path, reason);
+        let kind = match kind_of(&entry.what) {
+            Some(kind) if entry.understood().is_ok() => kind,
+            _ => {
+                let reason = "it has something that this program does not know: update nuthatch, and restore it again";
+                return filling.walked.outcome.problems.add(&path, reason);
+            }
         };
         let left = &mut filling.walked.outcome.left;
         let attributes = self.rights.attributes(kind, &entry.attributes, flags, entry.xattrs, left);
@@ -309,11 +317,12 @@ impl WaveReader {
 
         let len = if let What::File { len, .. } = entry.what { len } else { 0 };
         let mut first_name = None;
+        // An entry that is kept must not become the source of later hard links.
         if entry.attributes.links > 1 && !self.is_kept(&path, &attributes, len).await {
             match self.links.relate(&path, &entry.attributes, &entry.what) {
-                Relation::Alone => {}
-                Relation::First(first) => first_name = Some(first),
-                Relation::Further(first) => {
+                LinkRelation::Alone => {}
+                LinkRelation::First(first) => first_name = Some(first),
+                LinkRelation::Further(first) => {
                     filling.walked.steps.push(Step::HardLink(path, HardLink { first, attributes, len }));
                     return;
                 }
@@ -324,8 +333,8 @@ impl WaveReader {
             What::File { len, content } => {
                 let links = entry.attributes.links;
                 let cursor = Cursor::new(content);
-                let first = true;
-                self.unfinished = Some(Unfinished { path, first_name, attributes, links, len, cursor, at: 0, first });
+                self.unfinished =
+                    Some(Unfinished { path, first_name, attributes, links, len, cursor, at: 0, first: true });
             }
             what => filling.walked.steps.push(Step::Make(path, what, link, attributes, first_name)),
         }

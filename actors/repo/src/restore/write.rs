@@ -1,6 +1,4 @@
 //! The write stage of a restore: writes a wave's files on all cores, then runs the steps that depend on them.
-//!
-//! A wave is a batch of files, or a part of one file, that fits in memory at once.
 
 use std::{collections::BTreeMap, io, sync::Arc};
 
@@ -130,8 +128,10 @@ impl Target {
                     self.disks.entry(found.device).or_insert_with(|| directory.clone());
                 }
                 let done = found.and_then(|found| destination::adjust(&*directory, &self.rights, &found, &attributes));
-                let lock = |flags| Lock { what: Locked::Directory(directory), path: path.clone(), flags };
-                self.locks.extend(Some(attributes.flags & LOCKS).filter(|flags| *flags != 0).map(lock));
+                let flags = attributes.flags & LOCKS;
+                if flags != 0 {
+                    self.locks.push(Lock { what: Locked::Directory(directory), path: path.clone(), flags });
+                }
                 (path, done)
             }
         };
@@ -155,7 +155,9 @@ impl Target {
             return Ok(());
         }
 
-        if let Some(found) = found.as_ref().filter(|_| link.attributes.kind == Kind::File) {
+        if let Some(found) = &found
+            && link.attributes.kind == Kind::File
+        {
             destination::check_not_device(found, false)?;
         }
 
@@ -223,6 +225,7 @@ pub async fn write(
         is_retry,
     };
     let mut open = target.open.take();
+    // A file that continues in the next wave is started last, because it could use up the space of the others.
     let begins = parts.pop_if(|placed| placed.part.first && !placed.part.last);
     let shares = compare::share(parts, context.cores());
     let shares_count = shares.len();
@@ -231,7 +234,8 @@ pub async fn write(
         .enumerate()
         .map(|(number, parts)| {
             // Only the first part can continue a file from the previous wave.
-            let mut writer = new_writer(open.take_if(|_| number == 0), false);
+            let continued = if number == 0 { open.take() } else { None };
+            let mut writer = new_writer(continued, false);
             context.run(move || {
                 for part in parts {
                     writer.part(part);
@@ -245,6 +249,7 @@ pub async fn write(
         target.outcome.merge(writer.outcome);
         target.locks.extend(writer.locks);
         refused_files.extend(writer.retries);
+        // Only the last part can be unfinished.
         if number + 1 == shares_count {
             target.open = writer.open;
         }

@@ -127,8 +127,8 @@ impl WriteFailures {
     pub fn leave_out(&self, wave: &mut Wave) {
         let outcome = &mut wave.outcome;
         wave.parts.retain(|PlannedPart { destination, target_state, part, .. }| {
-            let needed = if part.first { needed(part) } else { 0 };
-            let refused = if needed > 0 { self.refuses(destination, needed) } else { None };
+            let needed_bytes = if part.first { needed(part) } else { 0 };
+            let refused = if needed_bytes > 0 { self.refuses(destination, needed_bytes) } else { None };
             if let Some(reason) = refused {
                 if !part.last {
                     self.give_up(&destination.path);

@@ -65,7 +65,9 @@ impl Writing {
         if self.handle.take().is_some() {
             let made = self.temporary.take().or_else(|| self.is_new.then(|| self.destination.clone()));
             // The next restore replaces a leftover temporary file.
-            made.map(|made| made.remove());
+            if let Some(made) = made {
+                let _ = made.remove();
+            }
         }
         let reason = self.not_restored_message(&error.to_string());
         let refusal = WriteRefusal::of(error, self.written + more);

@@ -42,6 +42,7 @@ impl Rewriter {
     ///
     /// A snapshot is trusted to need nothing that was suspect when it was made, so later backups would inherit the loss.
     pub async fn is_intact(&mut self, lease: &Lease, replacement: &Replacement, epoch: u64) -> Result<bool, RepoError> {
+        // No object has become suspect since the original was made.
         if lease.view.suspects.iter().all(|suspect| suspect.epoch <= epoch) {
             return Ok(true);
         }

@@ -113,6 +113,7 @@ impl<K: Copy + Ord> Spool<K> {
 
         let reads: Vec<_> = parts.into_iter().map(|part| self.read_part(object, part, &fetch)).collect();
         let mut pieces: Vec<(Bytes, bool)> = stream::iter(reads).buffered(GAPS_IN_FLIGHT).try_collect().await?;
+        // The bytes after a short response would be at the wrong offset.
         if let Some(short) = pieces.iter().position(|(_, is_complete)| !is_complete) {
             pieces.truncate(short + 1);
         }
@@ -171,6 +172,7 @@ impl<K: Copy + Ord> Spool<K> {
             !state.lacks_disk && state.ranges.memory_bytes() + len > probe::limit(Limit::SpoolBytes, MEMORY_BYTES)
         };
         if needs_file {
+            // If the write fails, the pieces go into memory instead.
             let Err(error) = self.write(object, &pieces).await else { return };
             tracing::debug!(%error, "cannot use a temporary file; some data may be downloaded more than once");
             self.state().lacks_disk = true;

@@ -1,6 +1,4 @@
 //! Verifies that each chunk is intact and is where the index says.
-//!
-//! A chunk's home is its location: a pack, and a range in it.
 
 use std::collections::BTreeMap;
 
@@ -102,7 +100,7 @@ impl Verifier {
         wanted: Vec<WantedChunk>,
         files: &[String],
     ) -> Result<Vec<WantedChunk>, RepoError> {
-        let ids: Vec<ChunkId> = wanted.iter().map(|wanted| wanted.id).collect();
+        let ids: Vec<ChunkId> = wanted.iter().map(|chunk| chunk.id).collect();
         let homes = self.index.find_all(&ids).await?;
         let mut table_reads = Vec::new();
         for (pack, chunks) in self.group_by_pack(wanted, homes, files) {
@@ -117,7 +115,9 @@ impl Verifier {
         let data_tables = self.tables.clone();
         let mut tables = stream::iter(table_reads)
             .map(|(pack, has_data, chunks)| {
-                let table = read_table(&context, if has_data { &data_tables } else { &index.spool }, pack);
+                // The ends of data packs would displace the index from its spool.
+                let spool = if has_data { &data_tables } else { &index.spool };
+                let table = read_table(&context, spool, pack);
                 async move { (pack, table.await, chunks) }
             })
             .buffered(TABLES_IN_FLIGHT);
@@ -145,12 +145,12 @@ impl Verifier {
                         to_retry.push(WantedChunk { unreadable_pack: Some(pack.name), ..chunk });
                     }
                 }
-                Err((error, cost)) => {
+                Err((error, impact)) => {
                     // Only the header or the table is damaged. The chunks may be intact, so they will be read.
                     self.suspect_packs.insert(pack.name);
                     let item = self.pack_item(pack.name);
                     for (_, chunk) in chunks {
-                        self.record_damage(&item, &error, cost, Some(&files[chunk.file]));
+                        self.record_damage(&item, &error, impact, Some(&files[chunk.file]));
                     }
                 }
             }
@@ -231,9 +231,8 @@ impl Verifier {
 
     /// Fetches and decrypts the chunks in sampled packs, in suspect ones, and in those with a damaged header or table.
     async fn read_chunks(&mut self, new_chunks: Vec<(ChunkRef, usize)>, files: &[String]) -> Result<(), RepoError> {
-        if matches!(self.read_data, ReadData::Nothing | ReadData::Slice { percent: 0, .. })
-            && self.suspect_packs.is_empty()
-        {
+        let samples_nothing = matches!(self.read_data, ReadData::Nothing | ReadData::Slice { percent: 0, .. });
+        if samples_nothing && self.suspect_packs.is_empty() {
             return Ok(());
         }
         let ids: Vec<ChunkId> = new_chunks.iter().map(|(reference, _)| reference.id).collect();

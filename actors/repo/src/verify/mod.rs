@@ -1,4 +1,4 @@
-//! The verify job, which checks that the storage has all the data of a snapshot.
+//! The verification, which checks that the storage has all the data of a snapshot.
 //!
 //! It checks each commit's signature and predecessor, and reads its manifest and tree, bypassing the cache. Every chunk
 //! is looked up in the index and compared with its pack's table of contents, which a scheduled check does only for its
@@ -59,7 +59,7 @@ use crate::{
     },
 };
 
-/// The number of chunks and paths in a wave, which is a batch that is checked together and takes about 30 MB. Waves are
+/// The number of chunks and paths in a wave, which is checked together and takes about 30 MB. Waves are
 /// large because each may have to decrypt most of the index.
 const WAVE_ITEMS: usize = 128 << 10;
 /// The packs whose ends are read at the same time.
@@ -106,11 +106,11 @@ pub async fn verify(context: Context, job: VerifyJob, progress: Arc<Progress>) -
     tokio::select! {
         biased;
         () = cancel.cancelled() => Err(RepoError::cancelled()),
-        result = run(context, job, progress) => result,
+        result = verify_all(context, job, progress) => result,
     }
 }
 
-async fn run(context: Context, job: VerifyJob, progress: Arc<Progress>) -> Result<VerifyReport, RepoError> {
+async fn verify_all(context: Context, job: VerifyJob, progress: Arc<Progress>) -> Result<VerifyReport, RepoError> {
     let mut verifier = Verifier::new(context, &job, progress);
     verifier.verify_snapshots(&job.snapshots).await?;
 
@@ -260,7 +260,7 @@ impl Verifier {
         Ok(Some(snapshot))
     }
 
-    /// Walks a snapshot's tree, and checks its chunks in batches (waves).
+    /// Walks a snapshot's tree, and checks its chunks in batches.
     async fn verify_tree(&mut self, snapshot: &Snapshot) -> Result<(), RepoError> {
         let mut walk = Walk::new("/".into(), snapshot.manifest.directory());
         let mut wave = Wave::default();
@@ -339,6 +339,7 @@ impl Verifier {
                 Ok(Some(piece)) => {
                     let Piece::Chunk(reference) = piece else { continue };
                     self.check_if_full(wave).await?;
+                    // A full wave has just been checked, so the new one lacks this path.
                     if wave.files.is_empty() {
                         wave.files.push(file.clone());
                     }

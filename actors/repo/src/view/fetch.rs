@@ -150,9 +150,9 @@ impl Fetcher {
 
         // The semaphore is never closed.
         let permit = self.requests.clone().acquire_owned().await;
-        let response = match self.read_ahead.as_ref().filter(|_| is_scattered) {
-            Some(read_ahead) => read_ahead.read(&first.pack, start..end).await,
-            None => self.context.objects.get(&key, Some(start..end)).await,
+        let response = match &self.read_ahead {
+            Some(read_ahead) if is_scattered => read_ahead.read(&first.pack, start..end).await,
+            _ => self.context.objects.get(&key, Some(start..end)).await,
         };
         drop(permit);
         // If the pack is missing or damaged, each chunk fails to decrypt, and is then looked for elsewhere.
@@ -170,6 +170,7 @@ impl Fetcher {
 
         let archived = read_error.as_ref().filter(|error| error.is_intended_archive());
         for ((home, reference), (_, opened)) in range.into_iter().zip(opened) {
+            // A pack that is archived on purpose is not reported as damaged.
             if let Some(archived) = archived {
                 let elsewhere = self.again(&reference, home, Some(archived)).await?;
                 reply.chunks.insert(reference.id, elsewhere.map(|(plain, _)| plain).ok_or_else(|| archived.clone()));
@@ -215,6 +216,7 @@ impl Fetcher {
         // One index entry may have a false offset while another for the same pack is correct.
         homes.retain(|other| *other != home);
         match read_error {
+            // Perhaps only the response was corrupt, so try the same location first.
             None => homes.insert(0, home),
             Some(error) if error.kind == Kind::NotFound || error.is_intended_archive() => {
                 homes.retain(|other| other.pack.name != home.pack.name)

@@ -168,6 +168,7 @@ impl FileReader {
             while bytes < window.min(BATCH_BYTES) {
                 // A chunk list that cannot be read is reported by the read that needs it.
                 let Ok(Some((start, piece))) = self.extents.at(&self.view.trees, self.requested).await else {
+                    // This ends the read-ahead until the next seek.
                     self.requested = u64::MAX;
                     break;
                 };

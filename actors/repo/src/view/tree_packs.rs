@@ -2,7 +2,7 @@
 //!
 //! A pack is read by ranges until that has cost as much as the whole pack, whose rest is then read. The lookup of one
 //! path therefore downloads little, and a walk of everything makes few requests. The table of a whole pack locates its
-//! other nodes without the index. All of them are offered to the cache, because one command may run several jobs.
+//! other nodes without the index. All of them are offered to the cache, because one command may make several runs.
 //!
 //! Invariant: a returned node matches its id. One that is absent or damaged is left to
 //! [`TreeReader`](super::trees::TreeReader), which tries the other copies and reports the damage.

@@ -30,7 +30,7 @@ use crate::{
 
 /// The nodes that are read ahead together. The largest ones take about 30 MB.
 pub(crate) const READ_AHEAD_NODES: usize = 256;
-/// The bytes of nodes after which reading ahead pauses, so that a spool without a disk still has them when they are used.
+/// The bytes of nodes after which reading ahead stops, so that a spool without a disk still has them when they are used.
 const READ_AHEAD_BYTES: usize = 8 << 20;
 /// Concurrent reads from the cache.
 const CACHE_READS_IN_FLIGHT: usize = 16;
@@ -71,9 +71,8 @@ impl TreeReader {
 
     /// The tree chunks that were read since the last call.
     pub fn take_read(&self) -> Vec<ChunkId> {
-        let read =
-            self.read.as_ref().map(|read| std::mem::take(&mut *read.lock().unwrap_or_else(PoisonError::into_inner)));
-        read.unwrap_or_default()
+        let Some(read_log) = &self.read else { return Vec::new() };
+        std::mem::take(&mut *read_log.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Reads a node from the cache, or else from the first location whose bytes `open` accepts.
@@ -93,6 +92,7 @@ impl TreeReader {
         {
             return Ok(opened);
         }
+        // The node is absent or damaged here, so try each of its locations in the storage.
         Box::pin(self.read_any_copy(id, open)).await
     }
 

@@ -92,7 +92,10 @@ impl Walk {
                 }
                 let ended = self.stack.pop();
                 // The starting directory had no `Enter`, so it gets no `Leave`.
-                Ok(ended.filter(|_| !self.stack.is_empty()).map(|level| Event::Leave(level.path)))
+                if self.stack.is_empty() {
+                    return Ok(None);
+                }
+                Ok(ended.map(|level| Event::Leave(level.path)))
             }
             Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => {
                 Ok(Some(Event::Damaged(level.path.clone(), error)))

@@ -2,8 +2,7 @@
 //!
 //! Everything here blocks. The walk stops at each directory that the snapshot has too, until that has been read.
 //!
-//! A hold is a reason to delete nothing in a part of the target. A directory is doomed while it is expected to be
-//! removed.
+//! To spare a path is to keep it although the snapshot lacks it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -43,7 +42,7 @@ use crate::{
 const OTHER_FILE_SYSTEM: &str = "it is another file system";
 const UNREADABLE_RULES: &str = "an ignore file above it cannot be read";
 
-/// The facts that hold for the whole walk.
+/// The facts that apply to the whole walk.
 pub struct Scope {
     /// The path in the snapshot that the target stands for.
     pub start: PathBuf,
@@ -87,8 +86,8 @@ struct Inherited {
 }
 
 impl Inherited {
-    /// Enters a source, which was backed up in spite of the exclusions above it. That ends any hold, except one for an
-    /// unreadable ignore file.
+    /// Enters a source, which was backed up in spite of the exclusions above it. That ends any reason to spare it,
+    /// except an unreadable ignore file.
     fn enter_source(&mut self, path: &Path) {
         self.source.get_or_insert_with(|| path.into());
         self.hold.take_if(|reason| reason != UNREADABLE_RULES);
@@ -189,7 +188,9 @@ impl Examiner {
     /// Continues in the directory that was wanted.
     pub fn resume(mut self, stored: Stored) -> (Self, Wanted) {
         self.list(Some(stored));
-        while let Some(mut frame) = self.stack.pop().filter(|_| self.plan.steps.len() <= STEPS_MAX) {
+        while let Some(mut frame) = self.stack.pop()
+            && self.plan.steps.len() <= STEPS_MAX
+        {
             let Some(name) = frame.names.get(frame.next).map(OsStr::to_owned) else {
                 self.leave(frame);
                 continue;
@@ -260,6 +261,7 @@ impl Examiner {
         }
 
         let listed = match &stored {
+            // Nothing is deleted outside the sources, so only the stored names, which lead to them, are visited.
             Some(stored) if frame.inherited.source.is_none() => Ok(stored.entries.keys().collect()),
             _ => frame.directory.names(),
         };
@@ -272,7 +274,9 @@ impl Examiner {
         let is_listed = frame.inherited.source.is_some();
         let own = own_directories::recognize(&*frame.directory, is_listed.then_some(&frame.names));
         let marked = self.marked(&path, |name| is_listed && frame.names.has(name));
-        if let Some(reason) = own.map(String::from).or(marked.clone().filter(|_| stored.is_none())) {
+        // A marker spares the whole directory only if the snapshot lacks it.
+        let new_directory_reason = if stored.is_none() { marked.clone() } else { None };
+        if let Some(reason) = own.map(String::from).or(new_directory_reason) {
             self.plan.spare(self.in_target(&frame.relative), reason);
             frame.names = Names::default();
             frame.is_doomed = false;
@@ -343,6 +347,7 @@ impl Examiner {
         }
 
         let mut hold = self.hold_at(above, &path, is_dir);
+        // The snapshot lacks this name. It is deleted only if the backup would have stored it.
         if entry.is_none() {
             let omitted = frame.stored.as_ref().and_then(|stored| stored.omitted.as_ref());
             let reason = if omitted.is_some_and(|omitted| omitted.contains(&Omissions::digest(name.as_bytes()))) {
@@ -379,7 +384,7 @@ impl Examiner {
             if !entry.as_ref().is_some_and(|entry| self.scope.stored_mounts.was_mounted(&path, entry, inode)) {
                 return Ok(Decision::Spare(MAYBE_UNMOUNTED.into()));
             }
-            // It only leads to a source. If it is one, the hold ends there.
+            // It only leads to a source. If it is one, the reason ends there.
             hold = hold.or(Some("it is on another file system".into()));
         }
 

@@ -82,7 +82,10 @@ impl DeletionPlan {
                     let was_open = stack.pop().flatten().is_some();
                     let name = path.file_name().map(OsStr::to_owned);
                     path.pop();
-                    let Some(name) = name.filter(|_| remove && was_open) else { continue };
+                    if !remove || !was_open {
+                        continue;
+                    }
+                    let Some(name) = name else { continue };
                     (name, None)
                 }
             };
@@ -120,12 +123,17 @@ impl Open {
     fn remove(&mut self, name: &OsStr, file: Option<&Fingerprint>) -> io::Result<()> {
         let name = Name::new(name)?;
         let found = Fingerprint::of(&self.directory.stat(name)?);
-        if file.map_or(found.kind != Kind::Directory, |file| *file != found) {
+        let has_changed = match file {
+            Some(file) => *file != found,
+            None => found.kind != Kind::Directory,
+        };
+        if has_changed {
             return Err(changed());
         }
         self.is_changed = true;
         match self.directory.remove(name) {
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied && self.unlocked.is_none() => {
+                // The directory may be read-only, so make it writable and try again.
                 self.unlocked = Unlocked::new(&self.directory);
                 self.directory.remove(name)
             }

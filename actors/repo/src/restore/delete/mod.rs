@@ -211,7 +211,7 @@ async fn plan(
     }
     let may_keep = job.options.overwrite.may_keep();
 
-    // Check that the target is safe to delete in, and set up the examiner. Both may block.
+    // Check that the target is safe to delete in, and set up the planner. Both may block.
     let prepare = move || {
         let data_dirs = DataDirGuard::new(&*files, &data_dirs);
         data_dirs.check_target(&*files, &target)?;
@@ -242,7 +242,7 @@ async fn plan(
     };
     let stored = context.run(check).await?;
 
-    // The examiner walks the target on a blocking thread, and returns whenever it needs a directory of the snapshot.
+    // The planner walks the target on a blocking thread, and returns whenever it needs a directory of the snapshot.
     let unreadable = |error: io::Error| RepoError::invalid(format!("cannot open {}: {error}", job.target.display()));
     let (mut examiner, mut next) = context.run(move || examiner.start(stored)).await.map_err(unreadable)?;
     while let Some((path, entry)) = next {

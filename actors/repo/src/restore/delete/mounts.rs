@@ -51,6 +51,7 @@ impl StoredMounts {
             let found = if present == target && is_listed {
                 files.directory(present).and_then(|directory| directory.metadata()).ok()
             } else {
+                // A directory on another device than its parent is a mount point.
                 files.stat(present).ok().filter(|found| {
                     let parent = files.open_parent(present).and_then(|(parent, _)| parent.metadata());
                     found.kind == Kind::Directory && parent.is_ok_and(|parent| parent.device != found.device)

@@ -42,6 +42,7 @@ pub fn recognize(directory: &dyn Directory, names: Option<&Names>) -> Option<&'s
 
 /// Refuses a target that is such a directory or lies inside one.
 pub fn check_target(files: &dyn Files, target: &Path) -> Result<(), RepoError> {
+    // Only parents are resolved, so a dummy name makes the target one of them.
     let real = paths::resolve_parents(files, &target.join("_"));
     match real.ancestors().skip(1).find_map(|path| recognize(&*files.directory(path).ok()?, None)) {
         Some(reason) => Err(RepoError::invalid(format!(

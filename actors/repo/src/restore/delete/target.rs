@@ -51,6 +51,7 @@ pub fn refuse_parent(
 
 /// The path of a directory without symbolic links.
 fn resolve(files: &dyn Files, directory: &Path) -> PathBuf {
+    // Only parents are resolved, so a dummy name makes the directory one of them.
     let mut real = paths::resolve_parents(files, &directory.join("_"));
     real.pop();
     real

@@ -75,9 +75,11 @@ impl Continuation {
             return false;
         }
         if found.kind != Kind::Directory {
+            // An earlier run may have written only a part of it, so it must be compared.
             if looks_restored(found, wanted) && self.may_have_made(found) {
                 return false;
             }
+            // Somebody has edited it since the first run began.
             if found.mtime >= self.since && self.has_changed(found) {
                 return true;
             }

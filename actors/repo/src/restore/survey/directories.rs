@@ -93,7 +93,9 @@ impl Survey {
         match destination {
             Some(destination) if !self.report_if_dry_run(action, path) => {
                 let made = destination.directory.create_dir(destination.name()?).map_err(case_sensitivity::explain)?;
-                if self.rights.all && (self.swap_risk_here().all != SwapRisk::Nobody || self.is_given_away()) {
+                // The marker lets the next restore recognize this directory, although others could have swapped it.
+                let could_be_swapped = self.swap_risk_here().all != SwapRisk::Nobody || self.is_given_away();
+                if self.rights.all && could_be_swapped {
                     toctou_guard::begin_at(&*made, &destination.path);
                 }
                 Ok((DirectoryState::Made(made), None, self.swap_risk_here().made()))

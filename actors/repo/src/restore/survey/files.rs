@@ -40,9 +40,12 @@ impl Survey {
             self.rest_skipped = self.continuing.is_none() && !part.last;
             let is_in_existing_directory =
                 matches!(self.stack.last(), Some(DirectoryFrame { state: DirectoryState::Found(_), .. }));
-            let written = self.continuing.as_ref().filter(|_| is_in_existing_directory && self.dry_run.is_none());
-            self.partial =
-                written.and_then(|(destination, _)| PartialFile::take_over(destination, &part, &self.rights));
+            // Only a directory that existed can have the temporary file of an interrupted restore.
+            let may_resume = is_in_existing_directory && self.dry_run.is_none();
+            self.partial = match &self.continuing {
+                Some((destination, _)) if may_resume => PartialFile::take_over(destination, &part, &self.rights),
+                _ => None,
+            };
         }
 
         let (destination, target_state) = if part.last { self.continuing.take()? } else { self.continuing.clone()? };
@@ -95,6 +98,7 @@ impl Survey {
         match compare_start(self.keys.clone(), destination, found, &part.pieces) {
             Start::Same => Existing::Replaced,
             Start::Different => Existing::Kept,
+            // An interrupted write-back often ends at a page boundary.
             Start::Unknown if found.len.is_multiple_of(PAGE_BYTES) => Existing::Replaced,
             Start::Unknown => Existing::MaybeTruncated,
         }

@@ -4,8 +4,6 @@
 //!
 //! Invariant: no symbolic link is followed. A directory is opened before its entries are inspected or created; if that
 //! fails, its subtree is skipped.
-//!
-//! A wave is a batch of files, or a part of one file, that fits in memory at once.
 
 mod continuation;
 mod directories;
@@ -228,7 +226,7 @@ impl Survey {
                 return None;
             }
             Ok(Inspection::Taken(_, found)) => match link.first.there() {
-                Some((_, first)) if first == Identity::of(&found) => None,
+                Some((_, source_identity)) if source_identity == Identity::of(&found) => None,
                 _ => Some(RestoreAction::Replaced),
             },
             _ => Some(RestoreAction::Made),
@@ -282,7 +280,10 @@ impl Survey {
         // A dry run counts the entry here, and a real run once it has created it.
         self.outcome.others += u64::from(self.dry_run.is_some());
         let action = if found.is_some() { RestoreAction::Replaced } else { RestoreAction::Made };
-        let Some(destination) = destination.filter(|_| !self.report_if_dry_run(action, path)) else { return Ok(()) };
+        let Some(destination) = destination else { return Ok(()) };
+        if self.report_if_dry_run(action, path) {
+            return Ok(());
+        }
 
         let made = destination::replace(&destination, found, |destination| {
             let directory = &destination.directory;

@@ -146,6 +146,7 @@ impl Downloads {
         let mut arrived = Vec::new();
         for chunk in chunks {
             let Some((source, range)) = delivery.chunks.remove(&chunk.id) else { continue };
+            // The sender is dropped if the pack is damaged or the request was skipped.
             let Ok(response) = source.response.clone().await else { continue };
             arrived.push((*chunk, source, response?, range));
         }
@@ -162,6 +163,7 @@ impl Downloads {
         let decrypted = self.context.run(move || decryptor.open_all(encrypted.collect())).await?;
         let mut intact: BTreeMap<_, _> = decrypted.into_iter().filter(|(_, plain)| plain.is_ok()).collect();
 
+        // The fetcher tries every copy of the remaining chunks, and reports the damage.
         let undelivered: Vec<ChunkRef> =
             chunks.iter().filter(|chunk| !intact.contains_key(&chunk.id)).copied().collect();
         let mut fetched = self.fetcher.fetch(&undelivered).await?;

@@ -61,6 +61,7 @@ pub fn schedule(batches: &[usize], homes: &[Option<Home>]) -> (Vec<Request>, Vec
     uses.sort_unstable_by_key(|chunk| (chunk.home.pack.name, chunk.home.offset));
     let limits = RangeLimits { gap: GAP_BYTES_MAX, len: RANGE_BYTES_MAX as u32, plain_len: u64::MAX };
     let mut groups = join_ranges(uses, limits, |chunk| (chunk.home.pack.name, chunk.home.offset, chunk.home.len, 0));
+    // Request the ranges in the order in which they are first needed.
     groups.sort_by_cached_key(|group| group.iter().map(|chunk| chunk.position).min());
 
     // The bytes that have been requested once a batch has all of its chunks, for the batches that add to them.
@@ -81,6 +82,7 @@ pub fn schedule(batches: &[usize], homes: &[Option<Home>]) -> (Vec<Request>, Vec
     for (number, (group, request)) in groups.iter().zip(&mut requests).enumerate() {
         for Use { position, batch, home } in group {
             let requested = requested_by_batch.range(..=batch).next_back().map_or(total, |(_, bytes)| *bytes);
+            // A chunk that is needed long after its response arrives goes to the spool, to free the memory.
             let is_spooled = requested - requested_before > probe::limit(Limit::SpoolBytes, NEAR_BYTES) as u64;
             if is_spooled {
                 add_range(&mut request.spooled, home.range());
