@@ -13,12 +13,9 @@ use protocol::format::content::Piece;
 use tokio::sync::mpsc;
 
 use super::{
-    flush::Flusher,
-    plan::Planner,
+    plan::{Planner, batches::weight},
     steps::{After, Loaded, Wave},
-    wave::weight,
-    write::{self, Target},
-    write_failures::WriteFailures,
+    write::{self, Target, flush::Flusher, write_failures::WriteFailures},
 };
 use crate::{
     context::Context,

@@ -9,7 +9,12 @@ use protocol::{
     path::PathBuf,
 };
 
-use super::{RestoreOutcome, destination::Destination, hard_links::First, partial::PartialFile, select::Verdict};
+use super::{
+    RestoreOutcome,
+    plan::{hard_links::First, select::Verdict},
+    target::destination::Destination,
+    write::resumable::PartialFile,
+};
 use crate::{error::RepoError, view::fetch::Fetched};
 
 /// One step of restoring, in the order of the walk.

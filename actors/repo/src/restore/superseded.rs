@@ -14,7 +14,12 @@ use protocol::{
     path::{Path, PathBuf},
 };
 
-use super::{Overwrite, destination, read_only::Unlocked, survey::is_same_time, wave::kind_of};
+use super::{
+    Overwrite,
+    plan::batches::kind_of,
+    survey::is_same_time,
+    target::{destination, read_only::Unlocked},
+};
 use crate::{diff::Change, last_state::journals, problems::Problems};
 
 /// An entry of an older snapshot that a newer one lacks, or has in another version.

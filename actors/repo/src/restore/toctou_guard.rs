@@ -18,7 +18,7 @@ use protocol::{
     path::{Component, OsStrExt as _, OsString, Path, PathBuf},
 };
 
-use super::{Overwrite, destination, privileges::Rights};
+use super::{Overwrite, attributes::privileges::Rights, target::destination};
 
 /// The reason why a directory does not get the snapshot's owner and permissions.
 const RENAMED: &str = "its content was restored, but it keeps its owner and permissions, because another user could \

@@ -33,9 +33,9 @@ use crate::{
     error::RepoError,
     restore::{
         DataDirGuard,
-        destination::Destination,
-        journals,
-        select::{Chooser, Verdict},
+        plan::select::{Chooser, Verdict},
+        survey::journals,
+        target::destination::Destination,
     },
 };
 

@@ -14,7 +14,7 @@ use crate::{
     context::Context,
     error::RepoError,
     problems::Problems,
-    restore::{RestoreOutcome, read_only::Unlocked},
+    restore::{RestoreOutcome, target::read_only::Unlocked},
 };
 
 /// The totals of a deletion.

@@ -31,7 +31,11 @@ use self::{
     examine::{Examiner, Scope, Stored},
     mounts::StoredMounts,
 };
-use super::{DataDirGuard, RestoreJob, RestoreOutcome, plan::respell, platform::Platform, select::Chooser};
+use super::{
+    DataDirGuard, RestoreJob, RestoreOutcome,
+    attributes::platform::Platform,
+    plan::{respell, select::Chooser},
+};
 use crate::{
     backup::{Rules, rule_replay::Replay},
     context::Context,

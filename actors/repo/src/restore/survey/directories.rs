@@ -7,15 +7,16 @@ use std::io;
 use env::files::{Attributes, Kind};
 use protocol::path::{Path, PathBuf};
 
-use super::{DirectoryFrame, DirectoryState, Inspection, Survey};
+use super::{DirectoryFrame, DirectoryState, Inspection, Survey, journals::Journals};
 use crate::restore::{
     RestoreAction,
-    case_sensitivity::{self, CaseSensitivity},
-    destination::Destination,
-    journals::Journals,
-    read_only::OWNER_BITS,
-    select::Verdict,
+    plan::select::Verdict,
     steps::After,
+    target::{
+        case_sensitivity::{self, CaseSensitivity},
+        destination::Destination,
+        read_only::OWNER_BITS,
+    },
     toctou_guard::{self, EntrySwapRisk, Kept, SwapRisk},
 };
 

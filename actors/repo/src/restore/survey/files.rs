@@ -7,12 +7,11 @@ use protocol::path::{Path, PathBuf};
 
 use super::{DirectoryFrame, DirectoryState, Inspection, Survey};
 use crate::restore::{
-    Overwrite, RestoreAction,
-    compare::{Start, compare_start},
-    destination::{self, Destination},
-    is_begun,
-    partial::PartialFile,
+    Overwrite, RestoreAction, is_begun,
+    plan::compare::{Start, compare_start},
     steps::{Part, PlannedPart, TargetState},
+    target::destination::{self, Destination},
+    write::resumable::PartialFile,
 };
 
 /// A file whose write-back was interrupted often ends at a multiple of this size.

@@ -8,6 +8,7 @@
 mod continuation;
 mod directories;
 mod files;
+pub(super) mod journals;
 
 use std::{io, sync::Arc};
 
@@ -19,18 +20,20 @@ use protocol::{
 };
 
 pub use self::continuation::{Continuation, is_same_time};
+use self::journals::Journals;
 use super::{
     Listing, Overwrite, RestoreAction, RestoreOutcome,
-    case_sensitivity::CaseSensitivity,
-    data_dirs::DataDirGuard,
-    destination::{self, Destination, Identity},
-    hard_links::First,
-    journals::Journals,
-    partial::PartialFile,
-    prepare::Prepared,
-    privileges::Rights,
+    attributes::privileges::Rights,
+    plan::hard_links::First,
     steps::{After, HardLink, Step, TargetState, Walked, Wave},
+    target::{
+        case_sensitivity::CaseSensitivity,
+        data_dirs::DataDirGuard,
+        destination::{self, Destination, Identity},
+        prepare::Prepared,
+    },
     toctou_guard::{EntrySwapRisk, Kept},
+    write::resumable::PartialFile,
 };
 use crate::{keys::Keys, paths, progress::Progress};
 

@@ -7,10 +7,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use env::files::{Kind, Metadata, SourceFile, TargetFile};
 
-use super::{
-    destination::{Destination, Identity},
-    privileges::Rights,
+use crate::restore::{
+    attributes::privileges::Rights,
+    is_begun,
     steps::{Part, PieceAt},
+    target::destination::{Destination, Identity},
 };
 
 /// A temporary file of an earlier restore. The comparison reads it ahead of the write stage.
@@ -73,6 +74,6 @@ impl PartialFile {
 
 fn is_resumable(found: &Metadata, rights: &Rights) -> bool {
     // On a file system without modes, a new file would be no more private than this one.
-    let is_private = found.uid == rights.own.0 && (super::is_begun(found) || !rights.modes);
+    let is_private = found.uid == rights.own.0 && (is_begun(found) || !rights.modes);
     found.kind == Kind::File && found.links == 1 && found.len > 0 && is_private
 }

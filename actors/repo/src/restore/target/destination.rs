@@ -13,7 +13,8 @@ use protocol::{
     path::{OsStrExt as _, OsString, Path, PathBuf},
 };
 
-use super::{case_sensitivity, privileges::Rights};
+use super::case_sensitivity;
+use crate::restore::attributes::privileges::Rights;
 
 /// Longest name of most file systems, in bytes.
 const NAME_MAX: usize = 255;

@@ -14,10 +14,10 @@ use std::{
 use env::files::Metadata;
 use protocol::path::{Path, PathBuf};
 
-use super::{
-    destination::Destination,
+use super::file_in_progress::not_restored_message;
+use crate::restore::{
     steps::{Part, PlannedPart, TargetState, Wave},
-    writing::not_restored_message,
+    target::destination::Destination,
 };
 
 /// The abandoned files that are remembered: far more than the waves that are loaded or written, which add one each.

@@ -1,23 +1,39 @@
 //! The write stage of a restore: writes a wave's files on all cores, then runs the steps that depend on them.
+//!
+//! `file` writes the parts of one file, `resumable` continues an interrupted one, and `write_failures` remembers a full
+//! disk. `locks` and `flush` finish the restore.
+
+pub(super) mod copy;
+pub(super) mod file;
+pub(super) mod file_in_progress;
+pub(super) mod flush;
+pub(super) mod locks;
+pub(super) mod resumable;
+pub(super) mod write_failures;
 
 use std::{collections::BTreeMap, io, sync::Arc};
 
 use env::files::{Kind, LOCKS, Unsupported};
 use protocol::path::{Path, PathBuf};
 
-use super::{
-    Overwrite, RestoreOutcome,
-    case_sensitivity::CaseSensitivity,
-    compare, copy,
-    destination::{self, Destination, Identity},
+use self::{
+    copy,
     file::PartWriter,
+    file_in_progress::Writing,
     flush::{Disks, Flusher},
     locks::{Lock, Locked},
-    prepare::Prepared,
-    privileges::Rights,
-    steps::{After, HardLink, Loaded, PlannedPart, Wave},
     write_failures::WriteFailures,
-    writing::Writing,
+};
+use super::{
+    Overwrite, RestoreOutcome,
+    attributes::privileges::Rights,
+    plan::compare,
+    steps::{After, HardLink, Loaded, PlannedPart, Wave},
+    target::{
+        case_sensitivity::CaseSensitivity,
+        destination::{self, Destination, Identity},
+        prepare::Prepared,
+    },
 };
 use crate::{context::Context, error::RepoError, progress::Progress};
 

@@ -30,7 +30,7 @@ pub struct Affected {
 
 impl Limitations {
     /// Counts an entry. `reason` is its message in the list of problems, if the limitation is an error.
-    pub(super) fn add(&mut self, limitation: Limitation, path: &Path, reason: &str) {
+    pub(in crate::restore) fn add(&mut self, limitation: Limitation, path: &Path, reason: &str) {
         let affected = self.affected.entry(limitation).or_default();
         affected.count += 1;
         if affected.examples.len() < EXAMPLES_MAX {
@@ -41,7 +41,7 @@ impl Limitations {
         }
     }
 
-    pub(super) fn merge(&mut self, more: Self) {
+    pub(in crate::restore) fn merge(&mut self, more: Self) {
         for (limitation, added) in more.affected {
             let affected = self.affected.entry(limitation).or_default();
             affected.count += added.count;

@@ -19,7 +19,7 @@ pub struct OlderEntries {
 
 impl OlderEntries {
     /// Adds an entry that is restored to `path`, if it is older. The limit applies when a wave's entries are merged.
-    pub(super) fn add(&mut self, entry: &Entry, path: &Path) {
+    pub(in crate::restore) fn add(&mut self, entry: &Entry, path: &Path) {
         let Some(time) = entry.kept_from() else { return };
         self.files += u64::from(matches!(entry.what, What::File { .. }));
         if !self.named.last().is_some_and(|last| stands_for(last, path, time)) {
@@ -27,7 +27,7 @@ impl OlderEntries {
         }
     }
 
-    pub(super) fn merge(&mut self, more: Self) {
+    pub(in crate::restore) fn merge(&mut self, more: Self) {
         self.files += more.files;
         for (path, time) in more.named {
             let has_space = self.named.len() < limits::PROBLEMS_NAMED_MAX;

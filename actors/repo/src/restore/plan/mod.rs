@@ -1,4 +1,13 @@
 //! Sets up a restore, and builds its waves from the snapshot and the state of the target.
+//!
+//! `select` chooses the entries, `batches` walks them and cuts them into batches, `hard_links` groups their names, and
+//! `compare` finds the pieces that the target already has.
+
+pub(super) mod batches;
+pub(super) mod compare;
+pub(crate) mod hard_links;
+pub(super) mod select;
+pub(super) mod size_estimate;
 
 use std::sync::Arc;
 
@@ -9,22 +18,26 @@ use protocol::{
     path::{Path, PathBuf},
 };
 
-use super::{
-    Listing, RestoreAction, RestoreJob, RestoreOutcome, accounts,
-    cloud_only::CloudOnlyItems,
-    compare, journals,
-    owners::Owners,
-    parents,
-    pipeline::Pipeline,
-    platform::Platform,
-    prepare::{self, Prepared},
-    privileges::{Left, Rights},
+use self::{
+    batches::{Start, WaveReader},
+    compare,
     select::Chooser,
+};
+use super::{
+    Listing, RestoreAction, RestoreJob, RestoreOutcome,
+    attributes::{
+        accounts,
+        owners::Owners,
+        parents,
+        platform::Platform,
+        privileges::{Left, Rights},
+    },
+    outcome::{cloud_only::CloudOnlyItems, torn_files},
+    pipeline::Pipeline,
     steps::{PlannedPart, TargetState, Wave},
-    survey::Survey,
-    wave::{Start, WaveReader},
-    write::Target,
-    write_failures::WriteFailures,
+    survey::{Survey, journals},
+    target::prepare::{self, Prepared},
+    write::{Target, write_failures::WriteFailures},
 };
 use crate::{
     context::Context,
@@ -90,7 +103,7 @@ pub async fn run(
     target.outcome =
         parents::restore(&context, (&view, &snapshot), &job, &owners, &mut prepared, is_single_file).await?;
     target.outcome.never_saved = snapshot.manifest.stats.problems;
-    target.outcome.torn_files = super::torn_files::selected(&snapshot.manifest.problems, job.path.as_deref(), &chooser);
+    target.outcome.torn_files = torn_files::selected(&snapshot.manifest.problems, job.path.as_deref(), &chooser);
     if let Some(directory) = &found
         && !is_single_file
     {

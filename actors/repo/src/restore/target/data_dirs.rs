@@ -12,13 +12,11 @@ use env::{
 };
 use protocol::path::{Path, PathBuf};
 
-use super::{
-    destination::{Destination, Identity},
-    is_begun,
-};
+use super::destination::{Destination, Identity};
 use crate::{
     data_dirs::{DataDir, TEMPORARY},
     error::RepoError,
+    restore::is_begun,
 };
 
 /// More directories than any path that the kernel accepts can lead through.
@@ -41,12 +39,12 @@ impl DataDirGuard {
     }
 
     /// The path of the protected directory that `found` is, if it is one.
-    pub(super) fn find(&self, found: &Metadata) -> Option<&Path> {
+    pub(in crate::restore) fn find(&self, found: &Metadata) -> Option<&Path> {
         self.0.iter().find(|(identity, _)| *identity == Identity::of(found)).map(|(_, path)| &**path)
     }
 
     /// Whether the entry `found` at a destination is a data directory, or a key in one. Blocks.
-    pub(super) fn protects(&self, destination: &Destination, found: &Metadata) -> bool {
+    pub(in crate::restore) fn protects(&self, destination: &Destination, found: &Metadata) -> bool {
         let Ok(name) = destination.name() else { return false };
         let parent = &*destination.directory;
         let is_data_dir = || parent.directory(name).is_ok_and(|directory| is_whole_data_dir(&*directory, found));

@@ -10,11 +10,16 @@ use env::files::{Metadata, SourceFile};
 use probe::Limit;
 use protocol::{format::content::Piece, kernels::resize_zeroed};
 
-use super::{
-    destination::{self, Destination},
-    steps::{PieceAt, PlannedPart, TargetState},
+use crate::{
+    context::Context,
+    encrypt::ChunkEncryptor,
+    error::RepoError,
+    keys::Keys,
+    restore::{
+        steps::{PieceAt, PlannedPart, TargetState},
+        target::destination::{self, Destination},
+    },
 };
-use crate::{context::Context, encrypt::ChunkEncryptor, error::RepoError, keys::Keys};
 
 /// The buffer size for checking that a range contains only zeros.
 const ZEROS_BYTES: usize = 256 << 10;

@@ -14,10 +14,10 @@ use protocol::{
     path::{OsStr, OsStrExt as _, Path, PathBuf},
 };
 
-use super::{RestoreJob, RestoreOutcome, compare, destination::Destination, steps::Part};
 use crate::{
     context::Context,
     progress::Progress,
+    restore::{RestoreJob, RestoreOutcome, plan::compare, steps::Part, target::destination::Destination},
     sqlite_names::{JOURNALS, WAL},
     view::{View, snapshot::Snapshot},
 };

@@ -9,7 +9,8 @@ use protocol::{
     system::System,
 };
 
-use super::{platform::Platform, toctou_guard::BEGUN_AT};
+use super::platform::Platform;
+use crate::restore::toctou_guard::BEGUN_AT;
 
 const SETUID: u32 = 0o4000;
 const SETGID: u32 = 0o2000;
@@ -29,7 +30,7 @@ pub struct Left {
 }
 
 impl Left {
-    pub(super) fn merge(&mut self, more: Self) {
+    pub(in crate::restore) fn merge(&mut self, more: Self) {
         self.owners += more.owners;
         self.set_ids += more.set_ids;
         self.xattrs += more.xattrs;

@@ -9,13 +9,11 @@ use protocol::{
     path::{Path, PathBuf},
 };
 
-use super::{
-    RestoreJob, plan,
-    select::{Chooser, Selection, Verdict},
-};
+use super::select::{Chooser, Selection, Verdict};
 use crate::{
     error::RepoError,
     progress::Progress,
+    restore::{RestoreJob, plan},
     view::{
         View,
         walk::{Event, Walk},
@@ -26,7 +24,7 @@ use crate::{
 const MEASURE_AFTER: Duration = Duration::from_secs(2);
 
 /// Gives `progress` the total of a long restore. The restore itself reports any error.
-pub(super) async fn report(view: View, job: RestoreJob, progress: Arc<Progress>) -> Infallible {
+pub(in crate::restore) async fn report(view: View, job: RestoreJob, progress: Arc<Progress>) -> Infallible {
     // The restore of another snapshot may have used the same counters.
     let done_before = progress.bytes.get();
     view.context.clock.sleep(MEASURE_AFTER).await;

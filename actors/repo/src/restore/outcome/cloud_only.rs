@@ -5,7 +5,7 @@ use protocol::{
     path::{Path, PathBuf},
 };
 
-use super::select::Chooser;
+use crate::restore::plan::select::Chooser;
 
 /// The cloud-only items in the restored directories.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -18,7 +18,12 @@ pub struct CloudOnlyItems {
 
 impl CloudOnlyItems {
     /// The items that are known before the walk. `start` is the entry that is restored to `target`.
-    pub(super) fn at_start(manifest: &Manifest, start: Option<&Entry>, target: &Path, chooser: &Chooser) -> Self {
+    pub(in crate::restore) fn at_start(
+        manifest: &Manifest,
+        start: Option<&Entry>,
+        target: &Path,
+        chooser: &Chooser,
+    ) -> Self {
         if !manifest.locates_cloud_only() {
             return Self { count: manifest.not_stored().cloud_only, example: None };
         }
@@ -30,13 +35,13 @@ impl CloudOnlyItems {
     }
 
     /// Adds the items of a directory that is restored to `path`.
-    pub(super) fn add(&mut self, directory: &Entry, path: &Path) {
+    pub(in crate::restore) fn add(&mut self, directory: &Entry, path: &Path) {
         if let count @ 1.. = directory.cloud_only() {
             self.merge(Self { count, example: Some(path.into()) });
         }
     }
 
-    pub(super) fn merge(&mut self, more: Self) {
+    pub(in crate::restore) fn merge(&mut self, more: Self) {
         self.count = self.count.saturating_add(more.count);
         self.example = self.example.take().or(more.example);
     }

@@ -4,10 +4,10 @@ use std::{io, ops::Range};
 
 use env::files::{Limitation, SourceFile, TargetFile, Unsupported};
 
-use super::{
-    destination::Destination,
+use super::write_failures::WriteRefusal;
+use crate::restore::{
     steps::{PlannedPart, TargetState},
-    write_failures::WriteRefusal,
+    target::destination::Destination,
 };
 
 /// A file being restored.

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use env::files::Directory;
 use protocol::path::PathBuf;
 
-use super::{
+use crate::restore::{
     RestoreOutcome,
-    destination::{Destination, Identity},
+    target::destination::{Destination, Identity},
 };
 
 /// Immutable or append-only flags to set on a restored entry.

@@ -7,10 +7,11 @@ use env::files::{Attributes, Directory, Kind};
 use patterns::below_root;
 use protocol::path::Path;
 
-use super::{RestoreJob, RestoreOutcome, SETGID, owners::Owners, prepare::Prepared, toctou_guard::EntrySwapRisk};
+use super::owners::Owners;
 use crate::{
     context::Context,
     error::RepoError,
+    restore::{RestoreJob, RestoreOutcome, SETGID, target::prepare::Prepared, toctou_guard::EntrySwapRisk},
     view::{View, snapshot::Snapshot},
 };
 

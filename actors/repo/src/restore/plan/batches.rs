@@ -14,17 +14,22 @@ use protocol::{
 };
 
 use super::{
-    Overwrite, destination,
-    device::is_device_path,
     hard_links::{First, HardLinks, LinkRelation},
-    owners::Owners,
-    privileges::{Left, Rights},
     select::{Chooser, Verdict},
-    steps::{HardLink, Part, PieceAt, Step, Walked},
 };
 use crate::{
     context::Context,
     error::{Kind as ErrorKind, RepoError},
+    restore::{
+        Overwrite,
+        attributes::{
+            owners::Owners,
+            privileges::{Left, Rights},
+        },
+        device::is_device_path,
+        steps::{HardLink, Part, PieceAt, Step, Walked},
+        target::destination,
+    },
     view::{
         trees::TreeReader,
         walk::{Event, Walk},

@@ -2,8 +2,10 @@
 
 use protocol::path::{Path, PathBuf};
 
-use super::select::{Chooser, Verdict};
-use crate::problems::Problem;
+use crate::{
+    problems::Problem,
+    restore::plan::select::{Chooser, Verdict},
+};
 
 /// The paths in the snapshot of the torn files that a restore from `start` selects.
 pub fn selected(problems: &[Problem], start: Option<&Path>, chooser: &Chooser) -> Vec<PathBuf> {

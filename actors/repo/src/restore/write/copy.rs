@@ -11,9 +11,9 @@ use std::{
 use env::files::{Attributes, Kind, Metadata, SourceFile, TargetFile};
 use probe::Limit;
 
-use super::{
-    compare::read_full,
-    destination::{Destination, Identity},
+use crate::restore::{
+    plan::compare::read_full,
+    target::destination::{Destination, Identity},
 };
 
 /// The size of the copy buffer.

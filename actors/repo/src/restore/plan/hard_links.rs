@@ -16,7 +16,7 @@ use protocol::{
     path::{Path, PathBuf},
 };
 
-use super::destination::{Destination, Identity};
+use crate::restore::target::destination::{Destination, Identity};
 
 /// The first entry of a hard link group, to which later entries are linked.
 pub struct First(Mutex<Known>);

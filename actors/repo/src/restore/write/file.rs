@@ -15,15 +15,22 @@ use env::files::{FLAGS, Kind, LOCKS, Limitation, Metadata, TargetFile};
 use protocol::{format::content::Piece, path::Path};
 
 use super::{
-    RestoreOutcome, compare, copy,
-    destination::{self, Destination, Identity},
+    copy,
+    file_in_progress::Writing,
     locks::{Lock, Locked},
-    privileges::Rights,
-    steps::{PieceAt, PlannedPart, TargetState},
     write_failures::{self, WriteFailures},
-    writing::Writing,
 };
-use crate::{progress::Progress, view::fetch::Fetched};
+use crate::{
+    progress::Progress,
+    restore::{
+        RestoreOutcome,
+        attributes::privileges::Rights,
+        plan::compare,
+        steps::{PieceAt, PlannedPart, TargetState},
+        target::destination::{self, Destination, Identity},
+    },
+    view::fetch::Fetched,
+};
 
 /// Unchanged pieces are copied together, so that a clone has few extents, but no more than this, so that progress shows.
 const UNCHANGED_BYTES_MAX: u64 = 256 << 20;

@@ -12,16 +12,16 @@ use env::{
 };
 use protocol::{path::Path, system::System};
 
-use super::{
-    Overwrite, RestoreAction, RestoreOptions,
-    data_dirs::DataDirGuard,
-    destination::Destination,
-    platform::Platform,
-    privileges::Rights,
-    read_only::Unlocked,
-    toctou_guard::{self, EntrySwapRisk, Kept, SwapRisk, Way},
+use super::{data_dirs::DataDirGuard, destination::Destination, read_only::Unlocked};
+use crate::{
+    error::RepoError,
+    restore::{
+        Overwrite, RestoreAction, RestoreOptions,
+        attributes::{platform::Platform, privileges::Rights},
+        is_begun,
+        toctou_guard::{self, EntrySwapRisk, Kept, SwapRisk, Way},
+    },
 };
-use crate::error::RepoError;
 
 /// The reason why a target does not get the snapshot's owner and permissions.
 const ANOTHER: &str = "it keeps its owner and permissions, because it was not empty and its path does not end like \
@@ -168,7 +168,7 @@ impl Prepared {
             return;
         }
         let Some(held) = self.directory.as_deref() else { return };
-        if let Some(found) = held.metadata().ok().filter(super::is_begun)
+        if let Some(found) = held.metadata().ok().filter(is_begun)
             && let Ok(had) = toctou_guard::attributes(held, &found, &self.rights)
         {
             // If it stayed marked as unfinished, the next restore into it would change its owner.
@@ -348,7 +348,7 @@ fn probe_rights(assumed: Rights, target: &Path, directory: &Arc<dyn Directory>) 
     let all = assumed.all && made.as_ref().is_ok_and(&mut can_change_owner);
     probe.remove()?;
     let made = made?;
-    Ok(Rights { all, own: (made.uid, made.gid), modes: super::is_begun(&made), ..assumed })
+    Ok(Rights { all, own: (made.uid, made.gid), modes: is_begun(&made), ..assumed })
 }
 
 /// Returns attributes whose owner and group differ from those of `made`.

@@ -6,10 +6,16 @@
 use env::files::Kind;
 use protocol::{format::tree::What, path::Path};
 
-use super::{RestoreJob, destination, prepare::Prepared, privileges::Left, select::Chooser, torn_files::is_selected};
+use super::privileges::Left;
 use crate::{
     context::Context,
     error::{self, RepoError},
+    restore::{
+        RestoreJob,
+        outcome::torn_files::is_selected,
+        plan::select::Chooser,
+        target::{destination, prepare::Prepared},
+    },
     view::{View, snapshot::Snapshot},
 };
 
