@@ -1,6 +1,6 @@
 //! A pool of reusable buffers.
 //!
-//! Invariant: at most `kept_max` free buffers are kept. Their old content is overwritten, never read.
+//! Invariant: at most `free_max` free buffers are kept. Their old content is overwritten, never read.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -15,9 +15,9 @@ pub struct Buffers {
 }
 
 impl Buffers {
-    /// Keeps at most `kept_max` free buffers.
-    pub fn new(kept_max: usize) -> Self {
-        Self { free: Mutex::default(), kept_max }
+    /// Keeps at most `free_max` free buffers.
+    pub fn new(free_max: usize) -> Self {
+        Self { free: Mutex::default(), kept_max: free_max }
     }
 
     /// A buffer with any length and content.

@@ -49,14 +49,14 @@ impl Cutter {
         self.average
     }
 
-    /// The length of the first chunk of the non-empty `data`, or `None` if more is needed. `last` marks the end of
-    /// input. `scanned` is the length of the data for which an earlier call returned `None`, or zero.
-    pub fn cut(&self, data: &[u8], scanned: usize, last: bool) -> Option<usize> {
+    /// The length of the first chunk of the non-empty `data`, or `None` if more is needed. `is_end_of_input` marks the
+    /// end of input. `scanned_len` is the length of the data for which an earlier call returned `None`, or zero.
+    pub fn cut(&self, data: &[u8], scanned_len: usize, is_end_of_input: bool) -> Option<usize> {
         // The scan takes two bytes at a time, so it may have left out the last one.
-        let resumed = self.scan_from(data, scanned.saturating_sub(1));
-        let len = resumed.unwrap_or_else(|| self.scan(data, self.min));
+        let resumed_boundary = self.scan_from(data, scanned_len.saturating_sub(1));
+        let len = resumed_boundary.unwrap_or_else(|| self.scan(data, self.min));
         // A boundary within the data does not depend on the bytes that follow.
-        (len < data.len() || len == self.max || last).then_some(len)
+        (len < data.len() || len == self.max || is_end_of_input).then_some(len)
     }
 
     /// Whether the content has a boundary after `len` bytes. An earlier one is not looked for, so this reads only a

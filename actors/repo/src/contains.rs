@@ -41,7 +41,7 @@ pub async fn search_path(
 ) -> Result<PathSearch, RepoError> {
     let view = View::new(context.clone(), segments);
     let names = paths::components(path)?;
-    let mut found = PathSearch::default();
+    let mut search = PathSearch::default();
     let mut position = 0_usize;
     // Each manifest is read, because a wildcard gives the snapshots of one series different sources. The first
     // snapshot usually ends the search, so the batches start small.
@@ -55,7 +55,7 @@ pub async fn search_path(
             let manifest = match snapshot {
                 Ok(snapshot) => snapshot.manifest,
                 // Once the path is found, an unreadable snapshot only ends the search.
-                Err(_) if found.first.is_some() => return Ok(found),
+                Err(_) if search.first.is_some() => return Ok(search),
                 Err(error) => return Err(error),
             };
             // Every snapshot has the root.
@@ -69,31 +69,31 @@ pub async fn search_path(
                 .iter()
                 .any(|source| crate::spelling::starts_with(path, Path::new(&paths::os(source)), ignores_case));
             // Once the path is found, only a snapshot that has all of it is of interest.
-            if found.first.is_some() && !is_in_source {
+            if search.first.is_some() && !is_in_source {
                 position += 1;
                 continue;
             }
 
             let entry = match view.trees.find(manifest.directory(), &names).await {
                 Ok(entry) => entry,
-                Err(_) if found.first.is_some() => return Ok(found),
+                Err(_) if search.first.is_some() => return Ok(search),
                 Err(error) => return Err(error),
             };
-            if found.first.is_none()
-                && let Some(real) = real_path(&view, &manifest, path, entry.as_ref()).await?
+            if search.first.is_none()
+                && let Some(linked_path) = real_path(&view, &manifest, path, entry.as_ref()).await?
             {
-                return Ok(PathSearch { behind_link: Some((position, real)), ..found });
+                return Ok(PathSearch { behind_link: Some((position, linked_path)), ..search });
             }
             if let Some(entry) = entry {
-                found.first.get_or_insert(position);
+                search.first.get_or_insert(position);
                 if is_in_source && !was_unreadable(&manifest, &entry.what, path) {
-                    return Ok(PathSearch { whole: Some(position), ..found });
+                    return Ok(PathSearch { whole: Some(position), ..search });
                 }
             }
             position += 1;
         }
     }
-    Ok(found)
+    Ok(search)
 }
 
 /// The path under which a snapshot has the files of `path`, if its backup followed a link to a source there.
@@ -113,11 +113,11 @@ async fn real_path(
         if !crate::spelling::starts_with(path, link, rules.ignores_case) {
             continue;
         }
-        let below = path.iter().skip(link.iter().count());
-        let real: PathBuf = source.iter().chain(below).collect();
-        let Ok(names) = paths::components(&real) else { continue };
+        let names_below_link = path.iter().skip(link.iter().count());
+        let linked_path: PathBuf = source.iter().chain(names_below_link).collect();
+        let Ok(names) = paths::components(&linked_path) else { continue };
         if view.trees.find(manifest.directory(), &names).await?.is_some() {
-            return Ok(Some(real));
+            return Ok(Some(linked_path));
         }
     }
     Ok(None)

@@ -14,7 +14,7 @@ use crate::{
     window,
 };
 
-/// The environment and keys of a job.
+/// The environment and keys of a run.
 #[derive(Clone)]
 pub struct Context {
     /// Wall clock.
@@ -27,15 +27,15 @@ pub struct Context {
     pub cache: Arc<dyn Cache>,
     /// Threads.
     pub blocking: Arc<dyn Blocking>,
-    /// The machine, which a long job keeps awake.
+    /// The machine, which a long run keeps awake.
     pub host: Arc<dyn Host>,
     /// The store.
     pub objects: Arc<dyn Objects>,
     /// The client's keys.
     pub keys: Arc<Keys>,
-    /// The objects that the job found missing, damaged or forged.
+    /// The objects that the run found missing, damaged or forged.
     pub damaged: Arc<DamagedObjects>,
-    /// The agent, if the job is a local user's. It then replaces the index and the store.
+    /// The agent, if the run is a local user's. It then replaces the index and the store.
     pub relay: Option<Arc<dyn Relay>>,
 }
 
@@ -70,7 +70,7 @@ impl Context {
         Spool::new(self.cache.clone(), self.blocking.clone(), limits)
     }
 
-    /// The memory for a job's data in flight: at most `requested_bytes`, and a share of the machine's.
+    /// The memory for a run's data in flight: at most `requested_bytes`, and a share of the machine's.
     pub(crate) fn memory_budget(&self, requested_bytes: usize) -> usize {
         requested_bytes.clamp(limits::MEMORY_BYTES_MIN, window::memory_budget(self.host.memory_bytes()))
     }

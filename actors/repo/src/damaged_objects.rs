@@ -1,6 +1,6 @@
-//! The set of objects that a job found missing, damaged or forged, to be reported to the orchestrators.
+//! The set of objects that a run found missing, damaged or forged, to be reported to the orchestrators.
 //!
-//! Invariant: a job does not reuse an object in this set, whichever job found the damage.
+//! Invariant: a run does not reuse an object in this set, whichever run found the damage.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,20 +12,20 @@ use protocol::{
     names::{ObjectKey, ObjectName},
 };
 
-/// The objects that a job treats as damaged: at most `limits::DAMAGED_OBJECTS_MAX`.
+/// The objects that a run treats as damaged: at most `limits::DAMAGED_OBJECTS_MAX`.
 #[derive(Debug, Default)]
 pub struct DamagedObjects {
     objects: Mutex<BTreeMap<ObjectName, Object>>,
     /// Index segments that must be read from the storage instead of the cache.
     reread: Mutex<BTreeSet<ObjectName>>,
-    /// Another set that also receives this job's findings.
+    /// Another set that also receives this run's findings.
     listener: Option<Arc<DamagedObjects>>,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct Object {
     key: ObjectKey,
-    /// Whether this job found the damage, rather than an earlier one.
+    /// Whether this run found the damage, rather than an earlier one.
     is_found: bool,
 }
 
@@ -39,12 +39,12 @@ impl DamagedObjects {
         self.objects.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes an object that an earlier job found.
+    /// Notes an object that an earlier run found.
     pub fn note_earlier(&self, key: ObjectKey) {
         self.lock().entry(key.name).or_insert(Object { key, is_found: false });
     }
 
-    /// Notes an index segment that an earlier job could not read.
+    /// Notes an index segment that an earlier run could not read.
     pub fn reread(&self, segment: ObjectName) {
         self.reread.lock().unwrap_or_else(PoisonError::into_inner).insert(segment);
     }
@@ -54,7 +54,7 @@ impl DamagedObjects {
         !self.reread.lock().unwrap_or_else(PoisonError::into_inner).contains(segment)
     }
 
-    /// Notes an object that this job found.
+    /// Notes an object that this run found.
     pub fn add(&self, key: ObjectKey) {
         let mut objects = self.lock();
         if objects.len() < limits::DAMAGED_OBJECTS_MAX || objects.contains_key(&key.name) {
@@ -76,7 +76,7 @@ impl DamagedObjects {
         self.lock().values().map(|object| object.key).collect()
     }
 
-    /// The objects that this job found damaged.
+    /// The objects that this run found damaged.
     pub fn found(&self) -> Vec<ObjectKey> {
         self.lock().values().filter(|object| object.is_found).map(|object| object.key).collect()
     }

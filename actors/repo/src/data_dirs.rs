@@ -124,15 +124,16 @@ impl DataDir {
             }
             directory.stat_cached(Name::new(name).ok()?).ok()
         };
-        let stat = |name: &str| stat_any(name).filter(|found| is_of_expected_type(name, found.kind == Kind::File));
+        let stat_if_expected_type =
+            |name: &str| stat_any(name).filter(|entry| is_of_expected_type(name, entry.kind == Kind::File));
 
-        let anchor = stat(role.anchor).filter(|found| found.len > 0)?;
-        let is_lock = |name: &str| stat(name).is_some_and(|found| found.len == 0);
+        let anchor = stat_if_expected_type(role.anchor).filter(|entry| entry.len > 0)?;
+        let is_lock = |name: &str| stat_if_expected_type(name).is_some_and(|entry| entry.len == 0);
         let has_lock = role.locks.is_empty() || role.locks.iter().any(|name| is_lock(name));
         if !has_lock {
             return None;
         }
-        let companions = role.companions.iter().filter_map(|name| stat(name));
+        let companions = role.companions.iter().filter_map(|name| stat_if_expected_type(name));
         if companions.count() < COMPANIONS_MIN {
             return None;
         }
@@ -157,7 +158,7 @@ impl DataDir {
     /// Whether an existing entry of `directory` is a role's key, which a restore must not replace. Blocks.
     pub fn has_key(directory: &dyn Directory, name: &OsStr) -> bool {
         let is_key = |role: &Role| role.keys.iter().chain(role.irreplaceable).any(|key| name == *key);
-        ROLES.iter().any(is_key) && Self::recognize(directory, None).is_some_and(|found| is_key(found.role))
+        ROLES.iter().any(is_key) && Self::recognize(directory, None).is_some_and(|data_dir| is_key(data_dir.role))
     }
 }
 

@@ -30,26 +30,26 @@ impl ChunkDecryptor {
     }
 
     /// The plaintext of a chunk, checked against its id, its tag, its key and its length.
-    pub fn open(&mut self, keys: &Keys, sealed: &[u8], reference: &ChunkRef) -> Result<Bytes, RepoError> {
+    pub fn open(&mut self, keys: &Keys, encrypted: &[u8], reference: &ChunkRef) -> Result<Bytes, RepoError> {
         let mut plain = Vec::new();
-        self.open_into(keys, sealed, reference, &mut plain)?;
+        self.open_into(keys, encrypted, reference, &mut plain)?;
         Ok(plain.into())
     }
 
     /// A node, checked against its id, its tags, its key and its length.
-    pub fn open_node(&mut self, keys: &Keys, sealed: &[u8], reference: &ChunkRef) -> Result<Node, RepoError> {
+    pub fn open_node(&mut self, keys: &Keys, encrypted: &[u8], reference: &ChunkRef) -> Result<Node, RepoError> {
         let keys = match reference.under {
             // A guest has none of the client's secrets, so only the reference can check the node.
             _ if keys.excerpt.is_some() => None,
             Under::Own(number) => Some(&keys.own(number)?.nodes),
             Under::Generation(_) => Some(&keys.own(1)?.nodes),
         };
-        self.open_node_with(keys, sealed, reference)
+        self.open_node_with(keys, encrypted, reference)
     }
 
     /// A node, checked against its reference alone.
-    pub(crate) fn open_node_as_guest(&mut self, sealed: &[u8], reference: &ChunkRef) -> Result<Node, RepoError> {
-        self.open_node_with(None, sealed, reference)
+    pub(crate) fn open_node_as_guest(&mut self, encrypted: &[u8], reference: &ChunkRef) -> Result<Node, RepoError> {
+        self.open_node_with(None, encrypted, reference)
     }
 
     /// Decrypts and decompresses a tree node. With `keys`, its content is also checked against them; without, only
@@ -57,39 +57,39 @@ impl ChunkDecryptor {
     fn open_node_with(
         &mut self,
         keys: Option<&NodeKeys>,
-        sealed: &[u8],
+        encrypted: &[u8],
         reference: &ChunkRef,
     ) -> Result<Node, RepoError> {
-        let damaged = |reason: &str| RepoError::corrupt(format!("tree {} is damaged: {reason}", reference.id));
-        let decoding = |error| RepoError::decoding(format_args!("tree {}", reference.id), error);
+        let damage_error = |reason: &str| RepoError::corrupt(format!("tree {} is damaged: {reason}", reference.id));
+        let decoding_error = |error| RepoError::decoding(format_args!("tree {}", reference.id), error);
         let len = reference.len as usize;
         if len > limits::CHUNK_BYTES_MAX {
-            return Err(damaged("its length exceeds the limit"));
+            return Err(damage_error("its length exceeds the limit"));
         }
-        let opened = keys.map_or_else(|| node::open(sealed, reference), |keys| keys.open(sealed, reference));
-        let (needs, codec, data) = opened.map_err(decoding)?;
+        let decrypted = keys.map_or_else(|| node::open(encrypted, reference), |keys| keys.open(encrypted, reference));
+        let (needs, codec, data) = decrypted.map_err(decoding_error)?;
         let body = match codec {
             PayloadCodec::Raw => data,
             PayloadCodec::Zstd => {
                 let body = self.decompressor.decompress(&data, len);
-                body.map_err(|error| damaged("decompression failed").because(error))?
+                body.map_err(|error| damage_error("decompression failed").because(error))?
             }
         };
         if body.len() != len {
-            return Err(damaged("its length does not match its reference"));
+            return Err(damage_error("its length does not match its reference"));
         }
         let node = Node { needs, body };
         if let Some(keys) = keys {
-            keys.check(&node, reference).map_err(decoding)?;
+            keys.check(&node, reference).map_err(decoding_error)?;
         }
         Ok(node)
     }
 
     /// The manifest of a commit.
     pub fn open_manifest(&mut self, keys: &Keys, commit: &CommitBody) -> Result<Manifest, RepoError> {
-        let decoding = |error| RepoError::decoding("the manifest of a snapshot", error);
+        let decoding_error = |error| RepoError::decoding("the manifest of a snapshot", error);
         let (codec, data) =
-            manifest::open(&keys.own(commit.own)?.secret, &commit.lease, &commit.manifest.0).map_err(decoding)?;
+            manifest::open(&keys.own(commit.own)?.secret, &commit.lease, &commit.manifest.0).map_err(decoding_error)?;
         let bytes = match codec {
             PayloadCodec::Raw => data,
             PayloadCodec::Zstd => {
@@ -97,26 +97,26 @@ impl ChunkDecryptor {
                 bytes.map_err(|error| RepoError::corrupt("cannot decompress a manifest").because(error))?
             }
         };
-        Manifest::decode(&bytes, &commit.nodes).map_err(decoding)
+        Manifest::decode(&bytes, &commit.nodes).map_err(decoding_error)
     }
 
     /// Like [`ChunkDecryptor::open`], appended to `out`, which is left as it was on failure.
     pub fn open_into(
         &mut self,
         keys: &Keys,
-        sealed: &[u8],
+        encrypted: &[u8],
         reference: &ChunkRef,
         out: &mut Vec<u8>,
     ) -> Result<(), RepoError> {
-        let damaged = |reason: &str| RepoError::corrupt(format!("chunk {} is damaged: {reason}", reference.id));
-        let decoding = |error| RepoError::decoding(format_args!("chunk {}", reference.id), error);
+        let damage_error = |reason: &str| RepoError::corrupt(format!("chunk {} is damaged: {reason}", reference.id));
+        let decoding_error = |error| RepoError::decoding(format_args!("chunk {}", reference.id), error);
         let len = reference.len as usize;
         if len > limits::CHUNK_BYTES_MAX {
-            return Err(damaged("its length exceeds the limit"));
+            return Err(damage_error("its length exceeds the limit"));
         }
         let (cipher, chunk_key) = keys.opening(reference.under)?;
         let start = out.len();
-        let opened = match chunk::open(cipher, sealed, reference, &mut self.payload).map_err(decoding)? {
+        let plain_len = match chunk::open(cipher, encrypted, reference, &mut self.payload).map_err(decoding_error)? {
             (PayloadCodec::Raw, plain) if plain.len() == len => {
                 out.extend_from_slice(plain);
                 Ok(len)
@@ -127,12 +127,12 @@ impl ChunkDecryptor {
                 self.decompressor.decompress_to_buffer(frame, &mut out[start..])
             }
         };
-        let checked = match opened {
-            Ok(opened) if opened == len => {
-                chunk_key.map_or(Ok(()), |key| chunk::check(key, &out[start..], reference)).map_err(decoding)
+        let checked = match plain_len {
+            Ok(plain_len) if plain_len == len => {
+                chunk_key.map_or(Ok(()), |key| chunk::check(key, &out[start..], reference)).map_err(decoding_error)
             }
-            Ok(_) => Err(damaged("its length does not match its reference")),
-            Err(error) => Err(damaged("decompression failed").because(error)),
+            Ok(_) => Err(damage_error("its length does not match its reference")),
+            Err(error) => Err(damage_error("decompression failed").because(error)),
         };
         if checked.is_err() {
             out.truncate(start);

@@ -62,9 +62,12 @@ impl ChunkEncryptor {
 
     /// Encrypts a node with its key, and returns its reference and ciphertext.
     pub fn encrypt_node(&mut self, keys: &Keys, key: MessageKey, node: &Node) -> (ChunkRef, Vec<u8>) {
-        let sealed = keys.secrets.own.nodes.seal(&key, &node.needs, self.smaller(&node.body));
+        let encrypted = keys.secrets.own.nodes.seal(&key, &node.needs, self.smaller(&node.body));
         // Nodes are cut at `tree::NODE_BYTES_MAX`.
-        (ChunkRef { id: chunk::id_of(&sealed), key, len: node.body.len() as u32, under: keys.newest_own() }, sealed)
+        (
+            ChunkRef { id: chunk::id_of(&encrypted), key, len: node.body.len() as u32, under: keys.newest_own() },
+            encrypted,
+        )
     }
 
     /// Encrypts the manifest for a lease's commit. Also returns the nodes that the commit must list.
@@ -78,7 +81,7 @@ impl ChunkEncryptor {
         if self.compress(plain) { (PayloadCodec::Zstd, &self.scratch) } else { (PayloadCodec::Raw, plain) }
     }
 
-    /// Whether `scratch` now holds `plain`, compressed and smaller.
+    /// Whether `compressed` now holds `plain`, compressed and smaller.
     fn compress(&mut self, plain: &[u8]) -> bool {
         let Some(compressor) = &mut self.compressor else { return false };
         self.scratch.clear();

@@ -11,7 +11,7 @@ use protocol::{
 /// The category of an error, which determines how the caller reacts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// Try the whole job again later: storage or network did not answer.
+    /// Try the whole run again later: storage or network did not answer.
     Retry,
     /// The lease has ended: get a new one and go on.
     Fenced,
@@ -25,17 +25,17 @@ pub enum Kind {
     Invalid,
     /// Stored bytes are damaged.
     Corrupt,
-    /// Chunks that the job reused are lost or corrupt: back up again without the suspect packs.
+    /// Chunks that the run reused are lost or corrupt: back up again without the suspect packs.
     Poisoned,
     /// A defect, or a broken machine.
     Internal,
     /// The requested item does not exist.
     NotFound,
-    /// The job's owner cancelled it.
+    /// The run's owner cancelled it.
     Cancelled,
 }
 
-/// An error that ends a data plane job.
+/// An error that ends a data plane run.
 #[derive(Clone)]
 pub struct RepoError {
     /// The category of an error, which determines how the caller reacts.
@@ -102,7 +102,7 @@ impl RepoError {
         Self::new(Kind::Internal, message)
     }
 
-    /// The job was cancelled.
+    /// The run was cancelled.
     pub fn cancelled() -> Self {
         Self::new(Kind::Cancelled, "cancelled")
     }
@@ -194,7 +194,7 @@ impl From<StoreError> for RepoError {
                 return Self { is_unconnected: *is_unconnected, ..Self::new(Kind::Retry, error.to_string()) };
             }
             StoreError::TooLong { .. } => Kind::Corrupt,
-            // Jobs go on without it, as they do without a damaged object.
+            // Runs go on without it, as they do without a damaged object.
             StoreError::Archived { is_intended, .. } => {
                 return Self { is_intended_archive: *is_intended, ..Self::corrupt(error.to_string()) };
             }

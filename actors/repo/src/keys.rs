@@ -88,13 +88,13 @@ impl Secrets {
         let mut earlier: Vec<Own> = own.iter().map(Own::of).collect();
         earlier.sort_by_key(|own| own.number);
         let own = earlier.pop().ok_or_else(|| RepoError::corrupt("a key ring contains no client secret"))?;
-        let first = generations.iter().min_by_key(|generation| generation.number);
+        let first_generation = generations.iter().min_by_key(|generation| generation.number);
         Ok(Self {
             generations: generations
                 .iter()
                 .map(|generation| (generation.number, keys::chunk_key(generation)))
                 .collect(),
-            gear: keys::gear_table(first.map_or(&own.secret, |first| &first.secret)),
+            gear: keys::gear_table(first_generation.map_or(&own.secret, |first_generation| &first_generation.secret)),
             cache: keys::cache_key(&own.secret),
             own,
             earlier,
@@ -256,7 +256,11 @@ impl Keys {
         let Some(excerpt) = &self.excerpt else { return self.chunk_key(under).map(|key| (key.cipher, Some(key))) };
         let cipher = match under {
             Under::Own(_) => Some(self.secrets.own.chunks.cipher),
-            Under::Generation(number) => excerpt.ciphers.iter().find(|one| one.0 == number).map(|one| one.1),
+            Under::Generation(number) => excerpt
+                .ciphers
+                .iter()
+                .find(|generation_cipher| generation_cipher.0 == number)
+                .map(|generation_cipher| generation_cipher.1),
         };
         Ok((cipher.ok_or_else(|| RepoError::corrupt("the share does not name the cipher of its chunks"))?, None))
     }
@@ -268,8 +272,8 @@ impl Keys {
 
     /// The secret for new file chunks: the domain's current generation, or a fallback if this client lacks it.
     pub(crate) fn newest(&self) -> Under {
-        let mut named = self.secrets.generations.range(..=self.domain.generation);
-        named.next_back().map_or(self.newest_own(), |(newest, _)| Under::Generation(*newest))
+        let mut up_to_current = self.secrets.generations.range(..=self.domain.generation);
+        up_to_current.next_back().map_or(self.newest_own(), |(newest, _)| Under::Generation(*newest))
     }
 
     /// The secret for new tree nodes and private chunks.

@@ -2,7 +2,7 @@
 //!
 //! Invariant: nothing here knows an orchestrator, a ticket or a connection.
 //! Objects go through [`Objects`], everything else of the world through [`Context`].
-//! Memory is bounded by the job's budget whatever the size or number of files.
+//! Memory is bounded by the run's budget whatever the size or number of files.
 
 mod backup;
 mod buffers;
@@ -72,11 +72,10 @@ pub use progress::{Access, Progress, Tally};
 pub use region::Region;
 pub use relay::Relay;
 pub use restore::{
-    ACCOUNTS, Affected, CloudOnlyItems, Continuation, DataDirGuard, DeletionOutcome, DeletionPlan, DeviceRestore, Left,
-    Limitations, Listing, OlderEntries, Overwrite, RestoreAction, RestoreJob, RestoreOptions, RestoreOutcome,
-    Selection, StaleJournal, Superseded, Withdrawal,
-    hard_links::{HardLinks, LinkRelation},
-    is_device_path, plan_deletion, restore, restore_size, restore_with_total, withdraw,
+    ACCOUNTS, Affected, CloudOnlyItems, Continuation, DataDirGuard, DeletionOutcome, DeletionPlan, DeviceRestore,
+    HardLinks, Left, Limitations, LinkRelation, Listing, OlderEntries, Overwrite, RestoreAction, RestoreJob,
+    RestoreOptions, RestoreOutcome, Selection, StaleJournal, Superseded, Withdrawal, is_device_path, plan_deletion,
+    restore, restore_size, restore_with_total, withdraw,
 };
 pub use rewrite::{OtherName, OtherNameSearch, Removal, Replacement, Rewriter};
 pub use sizes::{Largest, Size, Sizes};

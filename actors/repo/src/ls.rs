@@ -33,40 +33,40 @@ pub struct ListJob {
 /// A callback for each path with its entry, and its size if it is a measured directory. It returns false to stop.
 pub type MeasuredVisitor<'a> = dyn FnMut(&Path, &Entry, Option<Size>) -> bool + Send + 'a;
 
-/// Calls `visit` with the path and entry of everything that the job names, in
+/// Calls `visit` with the path and entry of everything that the run names, in
 /// order, until `visit` returns false.
 pub async fn ls(
     context: &Context,
-    job: ListJob,
+    run: ListJob,
     visit: &mut (dyn FnMut(&Path, &Entry) -> bool + Send),
 ) -> Result<(), RepoError> {
-    ls_measured(context, job, &mut Sizes::within(0), &mut |path, entry, _| visit(path, entry)).await
+    ls_measured(context, run, &mut Sizes::within(0), &mut |path, entry, _| visit(path, entry)).await
 }
 
 /// Like [`ls`], and measures each directory as far as `sizes` allows.
 #[env::boxed]
 pub async fn ls_measured(
     context: &Context,
-    job: ListJob,
+    run: ListJob,
     sizes: &mut Sizes,
     visit: &mut MeasuredVisitor<'_>,
 ) -> Result<(), RepoError> {
-    let view = View::new(context.clone(), job.segments);
-    let snapshot = view.snapshot(job.snapshot).await?;
-    let content = match view.entry(&snapshot, &job.path).await? {
+    let view = View::new(context.clone(), run.segments);
+    let snapshot = view.snapshot(run.snapshot).await?;
+    let content = match view.entry(&snapshot, &run.path).await? {
         None => snapshot.manifest.directory(),
         Some(Entry { what: What::Directory { content }, .. }) => content,
         Some(entry) => {
-            visit(&job.path, &entry, None);
+            visit(&run.path, &entry, None);
             return Ok(());
         }
     };
-    let mut walk = Walk::new(job.path, content);
-    let mut unread = None;
+    let mut walk = Walk::new(run.path, content);
+    let mut first_damage = None;
     while let Some(event) = walk.next(&view.trees).await? {
-        let go_on = match event {
+        let should_continue = match event {
             Event::Enter(path, entry) => {
-                if !job.recursive {
+                if !run.recursive {
                     walk.skip();
                 }
                 let size = sizes.of(&view, &entry).await?;
@@ -76,13 +76,13 @@ pub async fn ls_measured(
             Event::Leave(_) | Event::Withheld(_) => true,
             Event::Damaged(path, error) => {
                 let reason = format!("part of {} cannot be read and is not listed", path.display());
-                unread.get_or_insert(RepoError::corrupt(reason).because(error));
+                first_damage.get_or_insert(RepoError::corrupt(reason).because(error));
                 true
             }
         };
-        if !go_on {
+        if !should_continue {
             break;
         }
     }
-    unread.map_or(Ok(()), Err)
+    first_damage.map_or(Ok(()), Err)
 }

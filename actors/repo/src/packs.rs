@@ -32,16 +32,20 @@ pub async fn read_table<E, F: Future<Output = Result<Bytes, E>>>(
     first_len: u64,
     read: impl Fn(Range<u64>) -> F,
 ) -> Result<Result<Table, DecodeError>, E> {
-    let mut end = read(len.saturating_sub(first_len)..len).await?;
-    let mut opened = pack::open_end(index, &end, len);
-    if let Ok(End::Longer(tail_len)) = opened {
-        end = read(len.saturating_sub(tail_len.into())..len).await?;
-        opened = pack::open_end(index, &end, len);
+    let mut tail_bytes = read(len.saturating_sub(first_len)..len).await?;
+    let mut decoded = pack::open_end(index, &tail_bytes, len);
+    if let Ok(End::Longer(tail_len)) = decoded {
+        tail_bytes = read(len.saturating_sub(tail_len.into())..len).await?;
+        decoded = pack::open_end(index, &tail_bytes, len);
     }
     // A pack whose table decodes has a key number, and its length fits into 32 bits.
-    let key = pack::key_number(&end).unwrap_or_default();
+    let key_number = pack::key_number(&tail_bytes).unwrap_or_default();
     let len = len as u32;
-    Ok(opened.and_then(End::table).map(|(rows, tail)| Table { pack: PackRow { name, len, tail }, key, rows }))
+    Ok(decoded.and_then(End::table).map(|(rows, tail)| Table {
+        pack: PackRow { name, len, tail },
+        key: key_number,
+        rows,
+    }))
 }
 
 /// The limits of one request, in bytes.
@@ -68,22 +72,22 @@ pub fn join_ranges<T, P: PartialEq>(
 ) -> Vec<Vec<T>> {
     let mut groups: Vec<Vec<T>> = Vec::new();
     let mut last_pack = None;
-    let mut start = 0;
+    let mut group_start = 0;
     let mut last_end = 0_u32;
     let mut plain_total = 0;
     for chunk in chunks {
         let (pack, offset, len, plain_len) = locate(&chunk);
         let end = offset.saturating_add(len);
         plain_total += u64::from(plain_len);
-        let fits = last_pack.as_ref() == Some(&pack)
-            && (start..=last_end.saturating_add(limits.gap)).contains(&offset)
-            && end - start <= limits.len
+        let fits_last_group = last_pack.as_ref() == Some(&pack)
+            && (group_start..=last_end.saturating_add(limits.gap)).contains(&offset)
+            && end - group_start <= limits.len
             && plain_total <= limits.plain_len;
         match groups.last_mut() {
-            Some(group) if fits => group.push(chunk),
+            Some(group) if fits_last_group => group.push(chunk),
             _ => {
                 groups.push(vec![chunk]);
-                start = offset;
+                group_start = offset;
                 plain_total = u64::from(plain_len);
             }
         }
@@ -93,7 +97,7 @@ pub fn join_ranges<T, P: PartialEq>(
     groups
 }
 
-/// Decides when the ranges that a job reads of a tree pack have cost as much as the whole pack would.
+/// Decides when the ranges that a run reads of a tree pack have cost as much as the whole pack would.
 #[derive(Default)]
 pub struct RangeCosts(BTreeMap<ObjectName, u64>);
 

@@ -72,24 +72,24 @@ pub fn with_drive_directory(relative: &Path) -> PathBuf {
 
 /// An absolute path with the symbolic links among its parents resolved, as far as they can be read. Blocks.
 pub fn resolve_parents(files: &dyn Files, path: &Path) -> PathBuf {
-    let (Some(parent), Some(last)) = (path.parent(), path.file_name()) else { return path.into() };
-    let mut waiting: Vec<OsString> = parent.iter().rev().map(Into::into).collect();
-    let mut real = PathBuf::new();
-    let mut links = 0;
-    while let Some(name) = waiting.pop() {
+    let (Some(parent), Some(last_name)) = (path.parent(), path.file_name()) else { return path.into() };
+    let mut remaining_names: Vec<OsString> = parent.iter().rev().map(Into::into).collect();
+    let mut resolved = PathBuf::new();
+    let mut links_followed = 0;
+    while let Some(name) = remaining_names.pop() {
         if name == ".." {
-            real.pop();
+            resolved.pop();
         } else if name != "." {
-            real.push(name);
-            if links < LINKS_MAX
-                && files.stat(&real).is_ok_and(|found| found.kind == Kind::Symlink)
-                && let Ok(target) = files.open_parent(&real).and_then(|(directory, name)| directory.read_link(name))
+            resolved.push(name);
+            if links_followed < LINKS_MAX
+                && files.stat(&resolved).is_ok_and(|metadata| metadata.kind == Kind::Symlink)
+                && let Ok(target) = files.open_parent(&resolved).and_then(|(directory, name)| directory.read_link(name))
             {
-                links += 1;
-                real.pop();
-                waiting.extend(Path::new(&target).iter().rev().map(Into::into));
+                links_followed += 1;
+                resolved.pop();
+                remaining_names.extend(Path::new(&target).iter().rev().map(Into::into));
             }
         }
     }
-    real.join(last)
+    resolved.join(last_name)
 }

@@ -1,4 +1,4 @@
-//! Per-file errors. They are counted and listed, and never stop a job.
+//! Per-file errors. They are counted and listed, and never stop a run.
 
 pub use protocol::format::manifest::Problem;
 use protocol::{limits, path::Path};
@@ -6,7 +6,7 @@ use protocol::{limits, path::Path};
 /// The limit on the total length of the problems in a manifest.
 const BYTES_IN_MANIFEST: usize = 256 << 10;
 
-/// A job's problems. The count is exact, and the list is limited to `limits::PROBLEMS_NAMED_MAX`.
+/// A run's problems. The count is exact, and the list is limited to `limits::PROBLEMS_NAMED_MAX`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Problems {
     /// The total number.
@@ -41,9 +41,9 @@ impl Problems {
         self.named.iter().take_while(fits).cloned().collect()
     }
 
-    pub(crate) fn merge(&mut self, more: Self) {
-        self.count += more.count;
+    pub(crate) fn merge(&mut self, other: Self) {
+        self.count += other.count;
         let free_slots = limits::PROBLEMS_NAMED_MAX.saturating_sub(self.named.len());
-        self.named.extend(more.named.into_iter().take(free_slots));
+        self.named.extend(other.named.into_iter().take(free_slots));
     }
 }

@@ -15,7 +15,7 @@ use protocol::{
 
 use crate::window::Credit;
 
-/// The number of different warnings that one job keeps. More would bury the result.
+/// The number of different warnings that one run keeps. More would bury the result.
 const WARNINGS_MAX: usize = 50;
 
 /// A monotonic counter that any thread can read.
@@ -28,9 +28,9 @@ pub struct Tally {
 }
 
 impl Tally {
-    pub(crate) fn add(&self, more: u64) {
-        let now = self.now.fetch_add(more, Ordering::Relaxed) + more;
-        self.most.fetch_max(now, Ordering::Relaxed);
+    pub(crate) fn add(&self, amount: u64) {
+        let current = self.now.fetch_add(amount, Ordering::Relaxed) + amount;
+        self.most.fetch_max(current, Ordering::Relaxed);
     }
 
     /// The current value.
@@ -76,7 +76,7 @@ pub struct Progress {
     access: Mutex<Access>,
 }
 
-/// The latest file system access of a job. Two equal values mean that the job has been blocked in between.
+/// The latest file system access of a run. Two equal values mean that the run has been blocked in between.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Access {
     /// The path that is being accessed. It is empty between accesses.
@@ -110,11 +110,11 @@ impl Progress {
     /// the data that it still holds. It never falls.
     pub fn bytes_done(&self) -> u64 {
         // This comes first, because a backup takes the memory before it reads.
-        let read = self.bytes.get();
+        let bytes_read = self.bytes.get();
         let credit = self.backlog.lock().unwrap_or_else(PoisonError::into_inner).upgrade();
-        let held = credit.map_or(0, |credit| credit.bytes_in_use() as u64);
-        let unsent = held.saturating_sub(self.bytes_in_flight.load(Ordering::Relaxed));
-        let done = read.saturating_sub(unsent);
+        let buffered = credit.map_or(0, |credit| credit.bytes_in_use() as u64);
+        let unsent = buffered.saturating_sub(self.bytes_in_flight.load(Ordering::Relaxed));
+        let done = bytes_read.saturating_sub(unsent);
         self.bytes_done.fetch_max(done, Ordering::Relaxed).max(done)
     }
 
@@ -145,12 +145,12 @@ impl Progress {
 
     /// Records a restart of the walk, so that entries are not counted twice.
     pub fn walk_again(&self) {
-        for tally in [&self.files, &self.directories, &self.files_unchanged, &self.bytes, &self.problems] {
-            tally.again();
+        for counter in [&self.files, &self.directories, &self.files_unchanged, &self.bytes, &self.problems] {
+            counter.again();
         }
     }
 
-    /// Records something that the user should know but that does not make the job fail. Repetitions are dropped.
+    /// Records something that the user should know but that does not make the run fail. Repetitions are dropped.
     pub fn warn(&self, warning: String) {
         let mut warnings = self.warnings.lock().unwrap_or_else(PoisonError::into_inner);
         if warnings.len() < WARNINGS_MAX {
@@ -170,7 +170,7 @@ impl Progress {
         self.warnings.lock().unwrap_or_else(PoisonError::into_inner).iter().cloned().collect()
     }
 
-    /// Records that the job is about to access a path, or that it has finished doing so.
+    /// Records that the run is about to access a path, or that it has finished doing so.
     pub fn access(&self, path: Option<&Path>) {
         let mut access = self.access.lock().unwrap_or_else(PoisonError::into_inner);
         access.count += u64::from(path.is_some());
@@ -182,12 +182,12 @@ impl Progress {
         self.access.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// The reason why the job is stalled, as a sentence without final punctuation.
+    /// The reason why the run is stalled, as a sentence without final punctuation.
     pub fn waiting(&self) -> Option<String> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// The code for the reason why the job is stalled, which orchestrators may see. The default is `UNREACHABLE`.
+    /// The code for the reason why the run is stalled, which orchestrators may see. The default is `UNREACHABLE`.
     pub fn wait_cause(&self) -> Cause {
         self.wait_cause.lock().unwrap_or_else(PoisonError::into_inner).unwrap_or(Cause::UNREACHABLE)
     }
@@ -197,12 +197,12 @@ impl Progress {
         *self.wait_cause.lock().unwrap_or_else(PoisonError::into_inner) = cause;
     }
 
-    /// Sets the reason why the job is stalled, or clears it with `None`.
-    pub fn wait_for(&self, what: Option<String>) {
-        if what.is_none() {
+    /// Sets the reason why the run is stalled, or clears it with `None`.
+    pub fn wait_for(&self, reason: Option<String>) {
+        if reason.is_none() {
             self.set_wait_cause(None);
         }
-        *self.waiting.lock().unwrap_or_else(PoisonError::into_inner) = what;
+        *self.waiting.lock().unwrap_or_else(PoisonError::into_inner) = reason;
     }
 }
 

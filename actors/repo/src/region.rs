@@ -39,7 +39,7 @@ impl Region {
 
     /// Whether the set has this path.
     pub fn contains(&self, path: &Path) -> bool {
-        path.ancestors().find_map(|above| self.borders.get(above)).is_some_and(|is_inside| *is_inside)
+        path.ancestors().find_map(|ancestor| self.borders.get(ancestor)).is_some_and(|is_inside| *is_inside)
     }
 
     /// Whether the set begins or ends somewhere below this path.
@@ -74,8 +74,8 @@ impl Region {
 
     fn combine(&self, other: &Self, rule: impl Fn(bool, bool) -> bool) -> Self {
         let paths: BTreeSet<&PathBuf> = self.borders.keys().chain(other.borders.keys()).collect();
-        let decide = |path: &PathBuf| (path.clone(), rule(self.contains(path), other.contains(path)));
-        Self::of_borders(paths.into_iter().map(decide).collect())
+        let combined_border = |path: &PathBuf| (path.clone(), rule(self.contains(path), other.contains(path)));
+        Self::of_borders(paths.into_iter().map(combined_border).collect())
     }
 }
 

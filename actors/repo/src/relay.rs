@@ -11,7 +11,7 @@ use protocol::{
 
 use crate::error::RepoError;
 
-/// Reads on behalf of a job that has no keys.
+/// Reads on behalf of a run that has no keys.
 #[env::boxed]
 pub trait Relay: Send + Sync {
     /// The user's part of the snapshot with this commit.

@@ -103,8 +103,8 @@ impl Sizes {
     #[env::boxed]
     async fn measure(&mut self, view: &View, directory: &[Branch]) -> Result<Option<Size>, RepoError> {
         let mut measurement = Measurement::default();
-        let top = directory.iter().rev().map(|branch| Pending { parent: TOP, depth: 0, branch: branch.clone() });
-        measurement.pending.extend(top);
+        let top_nodes = directory.iter().rev().map(|branch| Pending { parent: TOP, depth: 0, branch: branch.clone() });
+        measurement.pending.extend(top_nodes);
         loop {
             let batch = self.next_batch(&mut measurement);
             if batch.is_empty() {
@@ -117,14 +117,15 @@ impl Sizes {
             let ids: Vec<ChunkId> = batch.iter().map(|node| node.branch.node.id).collect();
             let stored = view.trees.fetch_all(&ids).await?;
             let mut decryptor = ChunkDecryptor::new()?;
-            let queued = measurement.pending.len();
+            let pending_before = measurement.pending.len();
             for (node, stored) in batch.into_iter().zip(stored) {
                 if node.depth > limits::TREE_DEPTH_MAX {
                     return Err(RepoError::corrupt("directories are nested deeper than the format allows"));
                 }
                 let branch = &node.branch;
-                let opened = stored.and_then(|it| decryptor.open_node(&view.context.keys, &it, &branch.node).ok());
-                let names = match opened.and_then(|opened| tree::decode(&opened, branch).ok()) {
+                let decrypted =
+                    stored.and_then(|encrypted| decryptor.open_node(&view.context.keys, &encrypted, &branch.node).ok());
+                let names = match decrypted.and_then(|decrypted| tree::decode(&decrypted, branch).ok()) {
                     Some(names) => names,
                     // The batch did not bring this node intact. A single read tries its other copies.
                     None => view.trees.names(branch).await?,
@@ -133,7 +134,7 @@ impl Sizes {
                 self.enter(&mut measurement, &node, names);
             }
             // The order of names is the order in which a backup writes the nodes.
-            measurement.pending[queued..].reverse();
+            measurement.pending[pending_before..].reverse();
             // Cached nodes are read without waiting, and the caller may have a timeout.
             tokio::task::yield_now().await;
         }
@@ -160,16 +161,16 @@ impl Sizes {
     /// Adds up the files of one node, and queues the nodes below it.
     fn enter(&mut self, measurement: &mut Measurement, node: &Pending, names: Names) {
         let mut size = Size::default();
-        let mut below = Vec::new();
+        let mut children = Vec::new();
         // Branches belong to the same directory, so only entries lead one level down.
         let depth = node.depth + usize::from(matches!(names, Names::Entries(_)));
         match names {
-            Names::Branches(branches) => below = branches,
+            Names::Branches(branches) => children = branches,
             Names::Entries(entries) => {
                 for entry in entries {
                     match entry.what {
                         What::File { len, .. } => size.add(Size { files: 1, bytes: len }),
-                        What::Directory { content } => below.extend(content),
+                        What::Directory { content } => children.extend(content),
                         _ => {}
                     }
                 }
@@ -177,14 +178,14 @@ impl Sizes {
         }
 
         let id = node.branch.node.id;
-        if below.is_empty() {
+        if children.is_empty() {
             self.remember(id, size);
             return self.finish_child(measurement, node.parent, size);
         }
         measurement.frames_made += 1;
-        let number = measurement.frames_made;
-        measurement.frames.insert(number, Frame { id, parent: node.parent, unfinished: below.len(), size });
-        measurement.pending.extend(below.into_iter().map(|branch| Pending { parent: number, depth, branch }));
+        let frame_number = measurement.frames_made;
+        measurement.frames.insert(frame_number, Frame { id, parent: node.parent, unfinished: children.len(), size });
+        measurement.pending.extend(children.into_iter().map(|branch| Pending { parent: frame_number, depth, branch }));
     }
 
     /// Adds a node's total to its parent, and finishes each ancestor that waited only for this node.

@@ -84,20 +84,20 @@ impl<'a> Speller<'a> {
             return None;
         }
         let directory = self.files.directory(parent).ok()?;
-        let wanted = identity(&*directory, name)?;
-        let is_wanted = |listed: &&OsStr| identity(&*directory, listed) == Some(wanted);
-        let alike = names.iter().filter(|listed| is_alike(listed.as_bytes(), name.as_bytes())).find(is_wanted);
+        let wanted_inode = identity(&*directory, name)?;
+        let is_same_file = |listed: &&OsStr| identity(&*directory, listed) == Some(wanted_inode);
+        let alike = names.iter().filter(|listed| is_alike(listed.as_bytes(), name.as_bytes())).find(is_same_file);
         if alike.is_some() || !name.as_bytes().contains(&b'~') {
             return alike.map(OsStr::to_owned);
         }
         // An 8.3 alias is recognized by its file id alone, which some file servers do not keep distinct.
-        let mut candidates = names.iter().filter(is_wanted);
+        let mut candidates = names.iter().filter(is_same_file);
         let first = candidates.next()?;
         candidates.next().is_none().then(|| first.to_owned())
     }
 }
 
 fn identity(directory: &dyn Directory, name: &OsStr) -> Option<(u64, u64)> {
-    let found = directory.stat(Name::new(name).ok()?).ok()?;
-    Some((found.device, found.inode))
+    let metadata = directory.stat(Name::new(name).ok()?).ok()?;
+    Some((metadata.device, metadata.inode))
 }

@@ -38,7 +38,7 @@ pub(crate) struct Window {
     initial: usize,
     max: usize,
     running: usize,
-    /// The sum of the seconds that all transfers had run at `updated`.
+    /// The sum of the seconds that all transfers had run at `updated_at`.
     busy_seconds: f64,
     updated: Duration,
     round: Round,
@@ -130,15 +130,15 @@ impl Window {
         let rated_bytes = bytes.filter(|bytes| *bytes >= RATED_BYTES_MIN && seconds > 0.0);
         self.is_link_fast |= rated_bytes.is_some_and(|bytes| bytes as f64 / seconds > self.fast_rate);
 
-        let is_current = started.round == self.round.number;
+        let is_of_current_round = started.round == self.round.number;
         let is_throttled = retries > self.retries;
         self.retries = retries;
         // Failures of the transfers that began before a back-off cause no second one.
-        if is_throttled && (is_current || !self.round.is_recovering) {
+        if is_throttled && (is_of_current_round || !self.round.is_recovering) {
             return self.back_off();
         }
         // Only a transfer that began in this round says anything about the current size.
-        if !is_current {
+        if !is_of_current_round {
             return;
         }
         let Some(bytes) = bytes else { return };
@@ -167,15 +167,15 @@ impl Window {
     /// Chooses the size for the next round. It undoes a growth that gained too little, waits out a cooldown, or else
     /// doubles a window that is below its initial size or is well used.
     fn end_round(&mut self) {
-        let next = Round { number: self.round.number + 1, ..Round::default() };
-        let round = std::mem::replace(&mut self.round, next);
+        let next_round = Round { number: self.round.number + 1, ..Round::default() };
+        let round = std::mem::replace(&mut self.round, next_round);
         let concurrency = round.busy_seconds / round.seconds;
         let throughput = round.bytes as f64 / round.seconds * concurrency;
 
-        if let Some((size, earlier)) = self.before_growth.take()
-            && throughput < earlier * GAIN_MIN
+        if let Some((earlier_size, earlier_throughput)) = self.before_growth.take()
+            && throughput < earlier_throughput * GAIN_MIN
         {
-            self.size = size;
+            self.size = earlier_size;
             self.rest_rounds = REST_ROUNDS;
             return;
         }
@@ -186,17 +186,17 @@ impl Window {
 
         let is_slow = round.seconds / round.transfers as f64 > SLOW_TRANSFER.as_secs_f64();
         // A window that is mostly empty waits for the disk or the processor.
-        let is_used = concurrency * 2.0 >= self.size as f64;
+        let is_well_used = concurrency * 2.0 >= self.size as f64;
         if self.size < self.initial {
             self.size = (self.size * 2).min(self.initial);
-        } else if self.size < self.max && is_used && !is_slow {
+        } else if self.size < self.max && is_well_used && !is_slow {
             self.before_growth = Some((self.size, throughput));
             self.size = (self.size * 2).min(self.max);
         }
     }
 }
 
-/// A job's memory for data in flight, with a permit for each byte. It follows the window, up to the job's budget.
+/// A run's memory for data in flight, with a permit for each byte. It follows the window, up to the run's budget.
 pub(crate) struct Credit {
     pub permits: Arc<Semaphore>,
     initial_bytes: usize,
@@ -218,8 +218,9 @@ impl Credit {
     /// Sets the memory for the transfers beyond `TRANSFERS_INITIAL`, each of `transfer_bytes`. Memory that is in use is
     /// taken back by a later call. Calls must not overlap.
     pub fn cover(&self, transfers: usize, transfer_bytes: usize) {
-        let further = transfers.saturating_sub(limits::TRANSFERS_INITIAL);
-        let wanted = (self.initial_bytes + further * transfer_bytes).min(self.bytes_max).max(self.initial_bytes);
+        let extra_transfers = transfers.saturating_sub(limits::TRANSFERS_INITIAL);
+        let wanted =
+            (self.initial_bytes + extra_transfers * transfer_bytes).min(self.bytes_max).max(self.initial_bytes);
         let granted = self.bytes.load(Relaxed);
         if wanted > granted {
             self.bytes.fetch_add(wanted - granted, Relaxed);
@@ -230,7 +231,7 @@ impl Credit {
     }
 }
 
-/// The most memory that a job uses for data in flight on a machine with this much.
+/// The most memory that a run uses for data in flight on a machine with this much.
 pub(crate) fn memory_budget(machine_bytes: u64) -> usize {
     // This fills 4 Gbit/s at 75 ms. Only a large server is likely to have a faster link.
     const USUAL_BYTES: u64 = 224 << 20;

@@ -14,11 +14,11 @@ use crate::{
 /// Fails if one of these objects is missing or has the wrong length.
 #[env::boxed]
 pub async fn recheck(context: &Context, objects: &[ExpectedObject]) -> Result<(), RepoError> {
-    let gone = context.objects.gone(objects).await?;
-    for object in gone.iter() {
+    let lost_objects = context.objects.gone(objects).await?;
+    for object in lost_objects.iter() {
         context.damaged.add(object.key);
     }
-    let Some(ExpectedObject { key, .. }) = gone.first() else { return Ok(()) };
+    let Some(ExpectedObject { key, .. }) = lost_objects.first() else { return Ok(()) };
     Err(RepoError::new(
         Kind::Poisoned,
         format!(

@@ -18,7 +18,8 @@ use crate::{
 
 /// An addition is named if it has at least one part in this many of the new data.
 const PARTS: u64 = 20;
-/// The largest additions with their parent directories: enough for `PARTS` paths that are 200 directories deep.
+/// The largest additions with their parent directories: enough for `NAMED_SHARE_DIVISOR` paths that are 200 directories
+/// deep.
 const CANDIDATES_MAX: usize = 4096;
 
 /// The new data of a snapshot.
@@ -106,11 +107,11 @@ impl Collector {
 
     /// Additions must come in the order of a walk.
     fn add(&mut self, addition: Addition) {
-        while let Some(left) = self.parents.pop_if(|parent| !addition.path.starts_with(&parent.path)) {
-            self.candidates.offer(left.bytes, left);
+        while let Some(finished) = self.parents.pop_if(|parent| !addition.path.starts_with(&parent.path)) {
+            self.candidates.offer(finished.bytes, finished);
         }
-        let above: Vec<&Path> = addition.path.ancestors().skip(1).collect();
-        for path in above.into_iter().rev().skip(self.parents.len()) {
+        let ancestors: Vec<&Path> = addition.path.ancestors().skip(1).collect();
+        for path in ancestors.into_iter().rev().skip(self.parents.len()) {
             self.parents.push(Addition { path: path.into(), bytes: 0, is_directory: true, is_new: false });
         }
         for parent in &mut self.parents {

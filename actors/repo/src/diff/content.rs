@@ -16,34 +16,34 @@ const PIECES_MAX: usize = 256 << 10;
 /// place are not read.
 pub async fn differing(trees: &TreeReader, before: Content, after: Content) -> Result<[u64; 2], RepoError> {
     let mut cursors = [Cursor::new(before), Cursor::new(after)];
-    let mut bytes = [0, 0];
+    let mut unique_bytes = [0, 0];
     // Each piece's occurrences in the first file minus those in the second.
     let mut unmatched: BTreeMap<Piece, i64> = BTreeMap::new();
     loop {
-        let nexts = [cursors[0].next(), cursors[1].next()];
-        match &nexts {
-            [None, None] => return Ok(bytes),
+        let next_pieces = [cursors[0].next(), cursors[1].next()];
+        match &next_pieces {
+            [None, None] => return Ok(unique_bytes),
             [one, other] if one == other => continue,
             _ => {}
         }
-        for (side, next) in nexts.into_iter().enumerate() {
+        for (side, next) in next_pieces.into_iter().enumerate() {
             let sign = if side == 0 { 1 } else { -1 };
             match next {
                 None => {}
                 Some(Piece::List(list)) => cursors[side].enter(trees.pieces(&list).await?),
                 Some(piece) => {
                     let len = piece.len();
-                    let count = unmatched.get(&piece).copied().unwrap_or(0) + sign;
+                    let balance = unmatched.get(&piece).copied().unwrap_or(0) + sign;
                     // A piece that matches an unmatched one of the other side cancels it.
-                    if count * sign <= 0 {
-                        bytes[1 - side] -= len
+                    if balance * sign <= 0 {
+                        unique_bytes[1 - side] -= len
                     } else {
-                        bytes[side] += len
+                        unique_bytes[side] += len
                     }
-                    if count == 0 {
+                    if balance == 0 {
                         unmatched.remove(&piece);
                     } else if unmatched.len() < PIECES_MAX || unmatched.contains_key(&piece) {
-                        unmatched.insert(piece, count);
+                        unmatched.insert(piece, balance);
                     }
                 }
             }

@@ -101,13 +101,13 @@ pub struct DiffSummary {
 #[env::boxed]
 pub async fn diff(
     context: &Context,
-    job: DiffJob,
+    run: DiffJob,
     visit: &mut (dyn FnMut(&Change<'_>) -> bool + Send),
 ) -> Result<DiffSummary, RepoError> {
-    let view = View::new(context.clone(), job.segments);
-    let before = view.snapshot(job.before).await?;
-    let after = view.snapshot(job.after).await?;
-    compare(&view, &before, &after, &job.path, visit).await
+    let view = View::new(context.clone(), run.segments);
+    let before = view.snapshot(run.before).await?;
+    let after = view.snapshot(run.after).await?;
+    compare(&view, &before, &after, &run.path, visit).await
 }
 
 /// Compares `path` in two snapshots that `view` reads, and calls `visit` with each change until it returns false.
@@ -157,15 +157,15 @@ impl Differ<'_> {
     /// Compares the next pair of entries. Returns false at the end.
     async fn step(&mut self) -> Result<bool, RepoError> {
         let Some((path, sides)) = self.stack.last_mut() else { return Ok(false) };
-        let damaged = |error: RepoError| {
+        let unreadable_error = |error: RepoError| {
             RepoError::new(error.kind, format!("the tree of {} cannot be read", path.display())).because(error)
         };
-        match sides.next(&self.view.trees).await.map_err(damaged)? {
+        match sides.next(&self.view.trees).await.map_err(unreadable_error)? {
             Some(pair) => {
                 let Some(name) = pair.name() else { return Ok(true) };
                 let path = paths::join(path, name);
-                let go_on = self.pair(path, pair).await?;
-                if !go_on {
+                let should_continue = self.pair(path, pair).await?;
+                if !should_continue {
                     self.stack.clear();
                 }
             }
@@ -189,16 +189,16 @@ impl Differ<'_> {
 
     /// Reports a pair's difference and descends into its directories. Returns false if the visitor asks to stop.
     async fn pair(&mut self, path: PathBuf, pair: Pair) -> Result<bool, RepoError> {
-        let go_on = match pair.difference() {
-            Some(difference) => {
-                let [bytes_removed, bytes_added] = self.count(difference, &pair).await?;
+        let should_continue = match pair.difference() {
+            Some(change_kind) => {
+                let [bytes_removed, bytes_added] = self.count(change_kind, &pair).await?;
                 let before = pair.before.as_ref();
                 let after = pair.after.as_ref();
-                let directory_added = self.measure(after, difference).await?;
-                let directory_removed = self.measure(before, difference).await?;
+                let directory_added = self.measure(after, change_kind).await?;
+                let directory_removed = self.measure(before, change_kind).await?;
                 (self.visit)(&Change {
                     path: &path,
-                    difference,
+                    difference: change_kind,
                     before,
                     after,
                     bytes_added,
@@ -209,35 +209,35 @@ impl Differ<'_> {
             }
             None => true,
         };
-        if go_on {
-            let content = |entry: Option<Entry>| match entry.map(|entry| entry.what) {
-                Some(What::Directory { content }) => content,
+        if should_continue {
+            let directory_content = |entry: Option<Entry>| match entry.map(|entry| entry.what) {
+                Some(What::Directory { content: directory_content }) => directory_content,
                 _ => Directory::new(),
             };
-            self.enter(path, [content(pair.before), content(pair.after)])?;
+            self.enter(path, [directory_content(pair.before), directory_content(pair.after)])?;
         }
-        Ok(go_on)
+        Ok(should_continue)
     }
 
     /// The size of a directory that the other side lacks.
-    async fn measure(&mut self, entry: Option<&Entry>, difference: Difference) -> Result<Option<Size>, RepoError> {
+    async fn measure(&mut self, entry: Option<&Entry>, change_kind: Difference) -> Result<Option<Size>, RepoError> {
         match entry {
-            Some(entry) if difference != Difference::Metadata => self.sizes.of(self.view, entry).await,
+            Some(entry) if change_kind != Difference::Metadata => self.sizes.of(self.view, entry).await,
             _ => Ok(None),
         }
     }
 
     /// Adds a difference to the summary, and returns the bytes that only the first and only the second file has.
-    async fn count(&mut self, difference: Difference, pair: &Pair) -> Result<[u64; 2], RepoError> {
-        match difference {
+    async fn count(&mut self, change_kind: Difference, pair: &Pair) -> Result<[u64; 2], RepoError> {
+        match change_kind {
             Difference::Added => self.summary.added += 1,
             Difference::Removed => self.summary.removed += 1,
             Difference::Modified => self.summary.modified += 1,
             Difference::Metadata => self.summary.metadata += 1,
             Difference::Type => self.summary.types += 1,
         }
-        let what = |entry: &Option<Entry>| entry.as_ref().map(|entry| entry.what.clone());
-        let [removed, added] = match (what(&pair.before), what(&pair.after)) {
+        let kind_of = |entry: &Option<Entry>| entry.as_ref().map(|entry| entry.what.clone());
+        let [removed, added] = match (kind_of(&pair.before), kind_of(&pair.after)) {
             (Some(What::File { content: before, .. }), Some(What::File { content: after, .. })) => {
                 content::differing(&self.view.trees, before, after).await?
             }

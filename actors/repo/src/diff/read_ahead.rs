@@ -25,21 +25,22 @@ pub fn branches(entry: &Option<Entry>) -> &[Branch] {
 
 /// Downloads the nodes below two directories that only one of them has.
 pub async fn differences(trees: &TreeReader, directories: [&[Branch]; 2]) -> Result<(), RepoError> {
-    let mut levels: [BTreeSet<ChunkId>; 2] = directories.map(|it| it.iter().map(|branch| branch.node.id).collect());
+    let mut levels: [BTreeSet<ChunkId>; 2] =
+        directories.map(|branches| branches.iter().map(|branch| branch.node.id).collect());
     while levels[0] != levels[1] {
         let differing: Vec<ChunkId> = levels[0].symmetric_difference(&levels[1]).copied().collect();
-        let mut below = [BTreeSet::new(), BTreeSet::new()];
+        let mut next_levels = [BTreeSet::new(), BTreeSet::new()];
         for ids in differing.chunks(READ_AHEAD_NODES) {
             for (id, node) in ids.iter().zip(trees.fetch_all(ids).await?) {
                 let Some(needs) = node.and_then(|node| trees.open_needs(id, &node).ok()) else { continue };
                 let side = usize::from(levels[1].contains(id));
-                below[side].extend(needs.nodes);
+                next_levels[side].extend(needs.nodes);
             }
-            if below[0].len() + below[1].len() > LEVEL_NODES_MAX {
+            if next_levels[0].len() + next_levels[1].len() > LEVEL_NODES_MAX {
                 return Ok(());
             }
         }
-        levels = below;
+        levels = next_levels;
     }
     Ok(())
 }

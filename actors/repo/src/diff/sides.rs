@@ -41,13 +41,14 @@ impl Pair {
             (one, other) if one != other => return Some(Difference::Modified),
             _ => false,
         };
-        let facts = |attributes: &Attributes| {
+        let compared_attributes = |attributes: &Attributes| {
             let Attributes { mode, uid, gid, mtime, .. } = *attributes;
             // A directory's time of modification says no more than that something in it differs.
             (mode, uid, gid, (!is_directory).then_some(mtime))
         };
-        let same = facts(&before.attributes) == facts(&after.attributes) && before.xattrs == after.xattrs;
-        (!same).then_some(Difference::Metadata)
+        let has_same_metadata = compared_attributes(&before.attributes) == compared_attributes(&after.attributes)
+            && before.xattrs == after.xattrs;
+        (!has_same_metadata).then_some(Difference::Metadata)
     }
 }
 

@@ -19,38 +19,38 @@ use crate::{
     },
 };
 
-/// Fails if `shared` is a data directory of the snapshot, contains one or lies inside one.
-pub async fn check(view: &View, snapshot: &Snapshot, shared: &Path, own: &Path) -> Result<(), RepoError> {
+/// Fails if `shared_path` is a data directory of the snapshot, contains one or lies inside one.
+pub async fn check(view: &View, snapshot: &Snapshot, shared_path: &Path, own_data_dir: &Path) -> Result<(), RepoError> {
     let refusal = |directory: &Path, role: &Role| {
         RepoError::invalid(format!(
             "cannot share {} of snapshot {}: that would expose {}, {} with its keys. Share \
              another path, or a snapshot without that directory",
-            shared.display(),
+            shared_path.display(),
             snapshot.id.short(),
             directory.display(),
             role.title
         ))
     };
     // First look for a data directory above the shared path.
-    for (inner, parent) in shared.ancestors().zip(shared.ancestors().skip(1)) {
-        if let Some(role) = role_of(view, snapshot, parent, own).await?
+    for (inner, parent) in shared_path.ancestors().zip(shared_path.ancestors().skip(1)) {
+        if let Some(role) = role_of(view, snapshot, parent, own_data_dir).await?
             && (role.is_whole || role.keys.iter().any(|key| inner.ends_with(key)))
         {
             return Err(refusal(parent, role));
         }
     }
     // Then look for one at or below it.
-    let content = match view.entry(snapshot, shared).await? {
+    let content = match view.entry(snapshot, shared_path).await? {
         None => snapshot.manifest.directory(),
         Some(Entry { what: What::Directory { content }, .. }) => content,
         Some(_) => return Ok(()),
     };
-    let mut walk = Walk::new(shared.into(), content);
+    let mut walk = Walk::new(shared_path.into(), content);
     while let Some(event) = walk.next(&view.trees).await? {
         match event {
             Event::Other(mut path, entry) if ROLES.iter().any(|role| entry.name.0 == role.anchor.as_bytes()) => {
                 path.pop();
-                if let Some(role) = role_of(view, snapshot, &path, own).await? {
+                if let Some(role) = role_of(view, snapshot, &path, own_data_dir).await? {
                     return Err(refusal(&path, role));
                 }
             }
@@ -69,12 +69,12 @@ async fn role_of(
     view: &View,
     snapshot: &Snapshot,
     directory: &Path,
-    own: &Path,
+    own_data_dir: &Path,
 ) -> Result<Option<&'static Role>, RepoError> {
     for role in ROLES {
         if count(view, snapshot, directory, &[role.anchor]).await? > 0
             && count(view, snapshot, directory, role.keys).await? > 0
-            && (directory == own || count(view, snapshot, directory, role.companions).await? >= COMPANIONS_MIN)
+            && (directory == own_data_dir || count(view, snapshot, directory, role.companions).await? >= COMPANIONS_MIN)
         {
             return Ok(Some(role));
         }
@@ -86,8 +86,8 @@ async fn role_of(
 async fn count(view: &View, snapshot: &Snapshot, directory: &Path, names: &[&str]) -> Result<usize, RepoError> {
     let mut count = 0;
     for name in names {
-        let found = view.trees.find(snapshot.manifest.directory(), &paths::components(&directory.join(name))?).await?;
-        if let Some(entry) = found
+        let stored = view.trees.find(snapshot.manifest.directory(), &paths::components(&directory.join(name))?).await?;
+        if let Some(entry) = stored
             && is_of_expected_type(name, matches!(entry.what, What::File { .. }))
         {
             count += 1;

@@ -42,25 +42,25 @@ pub struct ExcerptJob {
     pub data_dir: PathBuf,
 }
 
-/// Builds a snapshot that contains only the job's path and its ancestors.
+/// Builds a snapshot that contains only the run's path and its ancestors.
 #[env::boxed]
-pub async fn excerpt(context: &Context, mut job: ExcerptJob) -> Result<Excerpt, RepoError> {
+pub async fn excerpt(context: &Context, mut run: ExcerptJob) -> Result<Excerpt, RepoError> {
     let keys = &context.keys;
-    let view = View::new(context.clone(), job.segments);
-    let snapshot = view.snapshot(job.snapshot).await?;
-    job.path = Box::pin(stored_spelling(&view, &snapshot, &job.path)).await?;
-    let chain = way(&view, &snapshot, &job.path).await?;
-    data_dirs::check(&view, &snapshot, &job.path, &job.data_dir).await?;
+    let view = View::new(context.clone(), run.segments);
+    let snapshot = view.snapshot(run.snapshot).await?;
+    run.path = Box::pin(stored_spelling(&view, &snapshot, &run.path)).await?;
+    let chain = way(&view, &snapshot, &run.path).await?;
+    data_dirs::check(&view, &snapshot, &run.path, &run.data_dir).await?;
     let (root, nodes) = nest(keys, &[chain])?;
-    let manifest = manifest(&snapshot, &job.path, root);
-    Ok(Excerpt { follows: job.follows, ..assemble(keys, &snapshot, &job.path, &manifest, nodes) })
+    let manifest = manifest(&snapshot, &run.path, root);
+    Ok(Excerpt { follows: run.follows, ..assemble(keys, &snapshot, &run.path, &manifest, nodes) })
 }
 
 /// The entries from the root to `path`, including both.
 pub(crate) async fn way(view: &View, snapshot: &Snapshot, path: &Path) -> Result<Vec<Entry>, RepoError> {
     let mut chain = vec![snapshot.manifest.root.clone()];
-    for above in path.ancestors().collect::<Vec<_>>().into_iter().rev().skip(1) {
-        chain.extend(view.entry(snapshot, above).await.map_err(|error| match error.kind {
+    for ancestor in path.ancestors().collect::<Vec<_>>().into_iter().rev().skip(1) {
+        chain.extend(view.entry(snapshot, ancestor).await.map_err(|error| match error.kind {
             Kind::NotFound => snapshot.path_not_found(path),
             _ => error,
         })?);
@@ -70,40 +70,40 @@ pub(crate) async fn way(view: &View, snapshot: &Snapshot, path: &Path) -> Result
 
 /// Builds a tree that has only the entries in these chains, each of which leads from the root to a path. Returns the
 /// root and the new, encrypted nodes.
-pub(crate) fn nest(keys: &Keys, ways: &[Vec<Entry>]) -> Result<(Entry, Vec<Blob>), RepoError> {
-    let ways: Vec<&[Entry]> = ways.iter().map(Vec::as_slice).collect();
+pub(crate) fn nest(keys: &Keys, chains: &[Vec<Entry>]) -> Result<(Entry, Vec<Blob>), RepoError> {
+    let chains: Vec<&[Entry]> = chains.iter().map(Vec::as_slice).collect();
     let mut nodes = Vec::new();
-    let root = merge_ways(keys, &mut ChunkEncryptor::new(keys.domain.codec)?, &ways, &mut nodes)?;
+    let root = merge_ways(keys, &mut ChunkEncryptor::new(keys.domain.codec)?, &chains, &mut nodes)?;
     Ok((root, nodes))
 }
 
-/// Rebuilds the entry with which all `ways` begin. A chain that ends there keeps its whole content.
+/// Rebuilds the entry with which all `chains` begin. A chain that ends there keeps its whole content.
 fn merge_ways(
     keys: &Keys,
     encryptor: &mut ChunkEncryptor,
-    ways: &[&[Entry]],
+    chains: &[&[Entry]],
     nodes: &mut Vec<Blob>,
 ) -> Result<Entry, RepoError> {
     let mut directory = None;
-    let mut ways_by_child: BTreeMap<&[u8], Vec<&[Entry]>> = BTreeMap::new();
-    for (entry, rest) in ways.iter().filter_map(|way| way.split_first()) {
+    let mut chains_by_child: BTreeMap<&[u8], Vec<&[Entry]>> = BTreeMap::new();
+    for (entry, rest) in chains.iter().filter_map(|chain| chain.split_first()) {
         let Some(child) = rest.first() else { return Ok(entry.clone()) };
-        ways_by_child.entry(child.name.0.as_slice()).or_default().push(rest);
+        chains_by_child.entry(child.name.0.as_slice()).or_default().push(rest);
         directory = Some(entry);
     }
     let directory = directory.cloned().ok_or_else(|| RepoError::internal("the shared path has no root"))?;
 
     let mut builder = NodeBuilder::default();
-    let mut built = Vec::new();
-    for ways in ways_by_child.values() {
-        built.extend(builder.push(merge_ways(keys, encryptor, ways, nodes)?));
+    let mut plain_nodes = Vec::new();
+    for chains in chains_by_child.values() {
+        plain_nodes.extend(builder.push(merge_ways(keys, encryptor, chains, nodes)?));
     }
-    built.extend(builder.finish());
+    plain_nodes.extend(builder.finish());
     let mut content = Vec::new();
-    for (first, node) in built {
+    for (first_name, node) in plain_nodes {
         let (node, encrypted) = encryptor.encrypt_node(keys, keys.secrets.own.nodes.key(&node), &node);
         nodes.push(Blob(encrypted));
-        content.push(Branch { first, node });
+        content.push(Branch { first: first_name, node });
     }
     Ok(Entry::new(directory.name, directory.attributes, What::Directory { content }))
 }

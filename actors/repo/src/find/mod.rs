@@ -59,12 +59,12 @@ pub struct Search {
     query: Arc<Query>,
     limit: usize,
     is_truncated: bool,
-    /// The position in `found` of each matching path.
+    /// The position in `versions_by_path` of each matching path.
     paths: BTreeMap<Vec<u8>, usize>,
     found: Vec<Vec<Version>>,
     /// The nodes that lead to a match. Each comes after all nodes below it.
     hits: Vec<Hit>,
-    /// The position in `hits`, if any, of each node that was read, by [`Pending::key`].
+    /// The position in `matching_nodes`, if any, of each node that was read, by [`Pending::key`].
     visited: BTreeMap<[u8; 32], Option<usize>>,
     nodes_read: u64,
     unreadable: usize,
@@ -73,7 +73,7 @@ pub struct Search {
 /// The matches in and below one tree node.
 #[derive(Default)]
 struct Hit {
-    /// Each is a position in `found`, and a position among the versions there.
+    /// Each is a position in `versions_by_path`, and a position among the versions there.
     versions: Vec<(usize, usize)>,
     below: Vec<usize>,
     snapshots: SnapshotSet,
@@ -105,8 +105,8 @@ impl Search {
     /// A search for up to `limit` paths that match `pattern`, at or below the absolute path `under`.
     pub fn by_pattern(pattern: NamePattern, under: &Path, limit: usize) -> Result<Self, RepoError> {
         let under = paths::components(under)?;
-        let fixed = pattern.fixed_names();
-        let route = if fixed.starts_with(&under) { fixed } else { under };
+        let fixed_prefix = pattern.fixed_names();
+        let route = if fixed_prefix.starts_with(&under) { fixed_prefix } else { under };
         let is_match = move |path: &[u8], entry: &Entry| pattern.matches(path, entry);
         Ok(Self::new(Some(Box::new(is_match)), route, limit))
     }
@@ -149,16 +149,16 @@ impl Search {
         on_match: &mut OnMatch<'_>,
     ) -> Result<Vec<(PathBuf, RepoError)>, RepoError> {
         let mut walk = Walk::default();
-        let mut damaged = Vec::new();
-        let top = self.query.needed(b"/", 0, &snapshot.manifest.directory());
-        walk.pending.extend(top.into_iter().rev().map(|node| (ROOT, node)));
+        let mut damaged_directories = Vec::new();
+        let top_nodes = self.query.needed(b"/", 0, &snapshot.manifest.directory());
+        walk.pending.extend(top_nodes.into_iter().rev().map(|node| (ROOT, node)));
         while !walk.pending.is_empty() {
             let batch = self.next_batch(&mut walk);
             let ids: Vec<_> = batch.iter().map(|(_, node)| node.branch.node.id).collect();
             let stored = view.trees.fetch_all(&ids).await?;
             let fetched = batch.iter().map(|(_, node)| node.clone()).zip(stored).collect();
             let results = self.query.scan_all(&view.context, fetched).await?;
-            let queued = walk.pending.len();
+            let pending_before = walk.pending.len();
             for ((parent, node), scanned) in batch.into_iter().zip(results) {
                 let scanned = match scanned {
                     _ if node.depth > limits::TREE_DEPTH_MAX => {
@@ -172,7 +172,8 @@ impl Search {
                     Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => {
                         self.unreadable += 1;
                         if self.unreadable <= UNREADABLE_REPORTED_MAX {
-                            damaged.push((path_of(node.directory.clone()).components().collect::<PathBuf>(), error));
+                            damaged_directories
+                                .push((path_of(node.directory.clone()).components().collect::<PathBuf>(), error));
                         }
                         Scanned::default()
                     }
@@ -181,11 +182,11 @@ impl Search {
                 self.enter(&mut walk, parent, &node, scanned, on_match);
             }
             // The order of names is the order in which a backup writes the nodes.
-            walk.pending[queued..].reverse();
+            walk.pending[pending_before..].reverse();
         }
         walk.root.snapshots.insert(position);
         self.hits.push(walk.root);
-        Ok(damaged)
+        Ok(damaged_directories)
     }
 
     /// Whether more paths match than the limit allows.
@@ -201,17 +202,22 @@ impl Search {
     /// The matches, sorted by path.
     pub fn finish(mut self) -> Vec<FoundPath> {
         // Parents come after their children, so popping passes each set of snapshots down to the versions.
-        while let Some(hit) = self.hits.pop() {
-            for below in hit.below {
-                self.hits[below].snapshots.add_all(&hit.snapshots);
+        while let Some(node_matches) = self.hits.pop() {
+            for child in node_matches.below {
+                self.hits[child].snapshots.add_all(&node_matches.snapshots);
             }
-            for (path, version) in hit.versions {
-                self.found[path][version].snapshots.add_all(&hit.snapshots);
+            for (path, version) in node_matches.versions {
+                self.found[path][version].snapshots.add_all(&node_matches.snapshots);
             }
         }
-        let mut found = self.found;
+        let mut versions_by_path = self.found;
         let paths = self.paths.into_iter();
-        paths.map(|(path, at)| FoundPath { path: path_of(path), versions: std::mem::take(&mut found[at]) }).collect()
+        paths
+            .map(|(path, position)| FoundPath {
+                path: path_of(path),
+                versions: std::mem::take(&mut versions_by_path[position]),
+            })
+            .collect()
     }
 
     /// Takes the next nodes that have to be read, and finishes those whose result is known.
@@ -227,7 +233,7 @@ impl Search {
                     bytes += node.branch.node.len as usize;
                     batch.push((parent, node));
                 }
-                known => self.finish_child(walk, parent, known.flatten()),
+                earlier_result => self.finish_child(walk, parent, earlier_result.flatten()),
             }
         }
         batch
@@ -236,34 +242,34 @@ impl Search {
     /// Records the matches in one node, and queues the nodes below it.
     fn enter(&mut self, walk: &mut Walk, parent: u64, node: &Pending, scanned: Scanned, on_match: &mut OnMatch<'_>) {
         self.nodes_read += 1;
-        let number = self.nodes_read;
-        let mut hit = Hit::default();
+        let frame_number = self.nodes_read;
+        let mut node_matches = Hit::default();
         for entry in scanned.matches {
             let path = [&node.directory[..], &entry.name.0[..]].concat();
-            hit.versions.extend(self.record(&path, entry, on_match));
+            node_matches.versions.extend(self.record(&path, entry, on_match));
         }
-        let frame = Frame { key: node.key(), parent, unfinished: scanned.below.len(), hit };
+        let frame = Frame { key: node.key(), parent, unfinished: scanned.below.len(), hit: node_matches };
         if frame.unfinished == 0 {
-            let hit = self.remember(frame);
-            return self.finish_child(walk, parent, hit);
+            let node_matches = self.remember(frame);
+            return self.finish_child(walk, parent, node_matches);
         }
-        walk.frames.insert(number, frame);
-        walk.pending.extend(scanned.below.into_iter().map(|child| (number, child)));
+        walk.frames.insert(frame_number, frame);
+        walk.pending.extend(scanned.below.into_iter().map(|child| (frame_number, child)));
     }
 
     /// Passes a node's result to its parent, and finishes each ancestor that waited only for this node.
-    fn finish_child(&mut self, walk: &mut Walk, mut parent: u64, mut hit: Option<usize>) {
+    fn finish_child(&mut self, walk: &mut Walk, mut parent: u64, mut matching_node: Option<usize>) {
         while let Some(mut frame) = walk.frames.remove(&parent) {
-            frame.hit.below.extend(hit);
+            frame.hit.below.extend(matching_node);
             frame.unfinished -= 1;
             if frame.unfinished > 0 {
                 walk.frames.insert(parent, frame);
                 return;
             }
             parent = frame.parent;
-            hit = self.remember(frame);
+            matching_node = self.remember(frame);
         }
-        walk.root.below.extend(hit);
+        walk.root.below.extend(matching_node);
     }
 
     /// Whether a directory is worth reading. Once the limit is exceeded, it must contain a path that was already found,
@@ -275,8 +281,8 @@ impl Search {
 
     /// Returns the positions of the path and of its version, or `None` if the path is beyond the limit.
     fn record(&mut self, path: &[u8], entry: Entry, on_match: &mut OnMatch<'_>) -> Option<(usize, usize)> {
-        let at = match self.paths.get(path) {
-            Some(at) => *at,
+        let path_position = match self.paths.get(path) {
+            Some(path_position) => *path_position,
             // Snapshots may spell one Windows path in different cases.
             None if self.query.predicate.is_none() && !self.found.is_empty() => 0,
             None if self.found.len() >= self.limit => {
@@ -292,19 +298,19 @@ impl Search {
         };
         // A directory changes with every file below it, which would bury the matches of a pattern.
         let merges_directories = self.query.predicate.is_some();
-        let is_same = |version: &Version| match (&version.entry.what, &entry.what) {
+        let is_same_version = |version: &Version| match (&version.entry.what, &entry.what) {
             (What::Directory { .. }, What::Directory { .. }) if merges_directories => true,
             (recorded, new) => recorded == new,
         };
-        let versions = &mut self.found[at];
-        if let Some(version_position) = versions.iter().rposition(is_same) {
-            return Some((at, version_position));
+        let versions = &mut self.found[path_position];
+        if let Some(version_position) = versions.iter().rposition(is_same_version) {
+            return Some((path_position, version_position));
         }
         versions.push(Version { entry, snapshots: SnapshotSet::default() });
-        Some((at, versions.len() - 1))
+        Some((path_position, versions.len() - 1))
     }
 
-    /// Stores the result of a node, and returns its position in `hits` if it leads to a match.
+    /// Stores the result of a node, and returns its position in `matching_nodes` if it leads to a match.
     fn remember(&mut self, Frame { key, hit, .. }: Frame) -> Option<usize> {
         let leads_to_match = !hit.versions.is_empty() || !hit.below.is_empty();
         let position = leads_to_match.then_some(self.hits.len());

@@ -60,16 +60,16 @@ impl Query {
         context: &Context,
         nodes: Vec<Fetched>,
     ) -> Result<Vec<Option<Scanned>>, RepoError> {
-        let mut jobs = Vec::new();
-        for some in nodes.chunks(NODES_PER_JOB) {
+        let mut tasks = Vec::new();
+        for group in nodes.chunks(NODES_PER_JOB) {
             let query = self.clone();
             let keys = context.keys.clone();
-            let some = some.to_vec();
-            jobs.push(context.run(move || query.open_and_scan(&keys, &some)));
+            let group = group.to_vec();
+            tasks.push(context.run(move || query.open_and_scan(&keys, &group)));
         }
         let mut scanned = Vec::new();
-        for some in join_all(jobs).await {
-            scanned.extend(some?);
+        for group in join_all(tasks).await {
+            scanned.extend(group?);
         }
         Ok(scanned)
     }
@@ -77,8 +77,8 @@ impl Query {
     fn open_and_scan(&self, keys: &Keys, nodes: &[Fetched]) -> Result<Vec<Option<Scanned>>, RepoError> {
         let mut decryptor = ChunkDecryptor::new()?;
         let scan = |(node, stored): &Fetched| {
-            let opened = decryptor.open_node(keys, stored.as_deref()?, &node.branch.node).ok()?;
-            Some(self.scan(node, tree::decode(&opened, &node.branch).ok()?))
+            let decrypted = decryptor.open_node(keys, stored.as_deref()?, &node.branch.node).ok()?;
+            Some(self.scan(node, tree::decode(&decrypted, &node.branch).ok()?))
         };
         Ok(nodes.iter().map(scan).collect())
     }
@@ -93,16 +93,16 @@ impl Query {
             }
         };
         let mut path = node.directory.clone();
-        let has_arrived = node.depth + 1 >= self.route.len();
+        let is_within_start_path = node.depth + 1 >= self.route.len();
         for entry in entries {
             path.truncate(node.directory.len());
             path.extend_from_slice(&entry.name.0);
             if let What::Directory { content } = &entry.what
-                && (self.predicate.is_some() || !has_arrived)
+                && (self.predicate.is_some() || !is_within_start_path)
             {
                 scanned.below.extend(self.needed(&[&path[..], &b"/"[..]].concat(), node.depth + 1, content));
             }
-            if has_arrived && self.predicate.as_ref().is_none_or(|is_match| is_match(&path, &entry)) {
+            if is_within_start_path && self.predicate.as_ref().is_none_or(|is_match| is_match(&path, &entry)) {
                 scanned.matches.push(entry);
             }
         }

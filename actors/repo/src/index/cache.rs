@@ -30,20 +30,22 @@ impl Heads {
     /// Returns a header's cell, and marks it as recently used.
     pub fn cell(&mut self, name: &ObjectName) -> HeadCell {
         self.uses += 1;
-        let (used, cell) = self.by_name.entry(*name).or_default();
-        *used = self.uses;
+        let (last_use, cell) = self.by_name.entry(*name).or_default();
+        *last_use = self.uses;
         cell.clone()
     }
 
     /// Evicts the least recently used headers until the rest fit in `bytes_max`.
     pub fn trim(&mut self, bytes_max: u64) {
-        let len = |cell: &HeadCell| cell.get().map_or(0, |opened| opened.segment.head_end());
-        let mut total: u64 = self.by_name.values().map(|(_, cell)| len(cell)).sum();
-        while total > bytes_max {
-            let read = self.by_name.iter().filter(|(_, (_, cell))| cell.initialized());
-            let Some(oldest) = read.min_by_key(|(_, (used, _))| *used).map(|(name, _)| *name) else { return };
+        let header_len = |cell: &HeadCell| cell.get().map_or(0, |loaded| loaded.segment.head_end());
+        let mut total_bytes: u64 = self.by_name.values().map(|(_, cell)| header_len(cell)).sum();
+        while total_bytes > bytes_max {
+            let loaded_headers = self.by_name.iter().filter(|(_, (_, cell))| cell.initialized());
+            let Some(oldest) = loaded_headers.min_by_key(|(_, (last_use, _))| *last_use).map(|(name, _)| *name) else {
+                return;
+            };
             if let Some((_, cell)) = self.by_name.remove(&oldest) {
-                total -= len(&cell);
+                total_bytes -= header_len(&cell);
             }
         }
     }
@@ -63,15 +65,15 @@ pub(super) struct Blocks {
 impl Blocks {
     pub fn get<R: Row>(&mut self, key: &BlockKey) -> Option<Arc<Vec<R>>> {
         self.uses += 1;
-        let (used, rows) = self.by_key.get_mut(key)?;
-        *used = self.uses;
+        let (last_use, rows) = self.by_key.get_mut(key)?;
+        *last_use = self.uses;
         rows.clone().downcast().ok()
     }
 
     pub fn insert<R: Row>(&mut self, key: BlockKey, rows: Arc<Vec<R>>) {
         self.uses += 1;
         if self.by_key.len() >= probe::limit(Limit::OpenIndexBlocks, limits::INDEX_BLOCKS_OPEN_MAX) {
-            let oldest = self.by_key.iter().min_by_key(|(_, (used, _))| *used).map(|(key, _)| *key);
+            let oldest = self.by_key.iter().min_by_key(|(_, (last_use, _))| *last_use).map(|(key, _)| *key);
             if let Some(oldest) = oldest {
                 self.by_key.remove(&oldest);
             }

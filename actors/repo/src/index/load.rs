@@ -21,38 +21,38 @@ const HEAD_GUESS: u64 = 128 << 10;
 
 impl Index {
     /// Loads a segment's header. Returns `None` if the segment is damaged or cannot be decrypted, or if it is suspect
-    /// and the job is not read-only.
-    pub(super) async fn opened(&self, named: Named) -> Result<Option<Arc<Opened>>, RepoError> {
-        let is_shunned = !self.segments.last_resort && self.avoids(&named.name);
-        if is_shunned || lock(&self.damaged).contains_key(&named.name) || lock(&self.locked).contains(&named.name) {
+    /// and the run is not read-only.
+    pub(super) async fn opened(&self, listed: Named) -> Result<Option<Arc<Opened>>, RepoError> {
+        let must_avoid = !self.segments.last_resort && self.avoids(&listed.name);
+        if must_avoid || lock(&self.damaged).contains_key(&listed.name) || lock(&self.locked).contains(&listed.name) {
             return Ok(None);
         }
-        let cell = lock(&self.heads).cell(&named.name);
-        match cell.get_or_try_init(|| self.read_intact_head(&named)).await {
-            Ok(opened) => Ok(Some(opened.clone())),
-            Err(error) => self.tolerate(named.name, error).map(|()| None),
+        let cell = lock(&self.heads).cell(&listed.name);
+        match cell.get_or_try_init(|| self.read_intact_head(&listed)).await {
+            Ok(loaded) => Ok(Some(loaded.clone())),
+            Err(error) => self.tolerate(listed.name, error).map(|()| None),
         }
     }
 
     /// Reads a header, and reads it again if it is unusable and a copy of the storage has the segment intact.
-    async fn read_intact_head(&self, named: &Named) -> Result<Arc<Opened>, RepoError> {
-        let read = self.read_head(named).await;
-        let is_damaged = read.as_ref().is_err_and(|error| matches!(error.kind, Kind::Corrupt | Kind::Invalid));
+    async fn read_intact_head(&self, listed: &Named) -> Result<Arc<Opened>, RepoError> {
+        let first_attempt = self.read_head(listed).await;
+        let is_damaged = first_attempt.as_ref().is_err_and(|error| matches!(error.kind, Kind::Corrupt | Kind::Invalid));
         if is_damaged {
-            self.spool.forget(named.name);
+            self.spool.forget(listed.name);
         }
-        if is_damaged && self.context.objects.find_intact(&self.context.keys.segment(named.name)).await {
-            return self.read_head(named).await;
+        if is_damaged && self.context.objects.find_intact(&self.context.keys.segment(listed.name)).await {
+            return self.read_head(listed).await;
         }
-        read
+        first_attempt
     }
 
-    async fn read_head(&self, named: &Named) -> Result<Arc<Opened>, RepoError> {
-        let name = named.name;
+    async fn read_head(&self, listed: &Named) -> Result<Arc<Opened>, RepoError> {
+        let name = listed.name;
         let cache_name = self.head_name(&name);
         if self.context.damaged.spares_cached(&name)
             && let Some(bytes) = self.context.cache.get(&cache_name).await
-            && let Ok(segment) = self.open_head(named, &bytes)
+            && let Ok(segment) = self.open_head(listed, &bytes)
         {
             return Ok(Arc::new(Opened { name, segment }));
         }
@@ -64,20 +64,20 @@ impl Index {
             bytes = self.read_segment(name, 0..head_end).await?;
         }
         let end = (head_end as usize).min(bytes.len());
-        let segment = self.open_head(named, &bytes[..end])?;
+        let segment = self.open_head(listed, &bytes[..end])?;
         self.context.cache.insert(cache_name, Bytes::copy_from_slice(&bytes[..end]));
-        let opened = Opened { name, segment };
+        let loaded = Opened { name, segment };
         // Some blocks may have come with the header. Each is authenticated when it is used.
-        self.keep::<ChunkRow>(&opened, &bytes);
-        self.keep::<PackRow>(&opened, &bytes);
-        Ok(Arc::new(opened))
+        self.keep::<ChunkRow>(&loaded, &bytes);
+        self.keep::<PackRow>(&loaded, &bytes);
+        Ok(Arc::new(loaded))
     }
 
     /// Decrypts a segment's header, and checks its repository and domain. If a backup reuses one of the client's own
     /// segments, this also checks its author.
-    fn open_head(&self, named: &Named, bytes: &[u8]) -> Result<IndexObject, RepoError> {
+    fn open_head(&self, listed: &Named, bytes: &[u8]) -> Result<IndexObject, RepoError> {
         let keys = &self.context.keys;
-        let key = keys.segment(named.name);
+        let key = keys.segment(listed.name);
         let segment = IndexObject::open(bytes, &keys.secrets.index).map_err(|error| RepoError::decoding(key, error))?;
         let scope = segment.scope();
         if scope.repository != keys.repository || scope.domain != keys.domain.id {
@@ -86,7 +86,7 @@ impl Index {
         // Any past orchestrator may have signed a published segment. It is trusted because the ledger lists its name,
         // which contains its hash. A reader checks each chunk instead, because it may hold the keys of a former identity
         // or an earlier kit, which do not know the key that signs the client's segments today.
-        let is_reused = named.origin == Origin::Own && !self.segments.last_resort;
+        let is_reused = listed.origin == Origin::Own && !self.segments.last_resort;
         if is_reused && !keys.commit_keys().contains(segment.author()) {
             return Err(RepoError::corrupt(format!("{key} is not signed by this client's key")));
         }
@@ -100,13 +100,15 @@ impl Index {
     }
 
     /// Keeps the blocks of a table in the cache.
-    pub(super) fn keep<R: Row>(&self, opened: &Opened, bytes: &[u8]) {
-        for number in 0..opened.segment.blocks::<R>() {
-            if let Some(range) = opened.segment.block_range::<R>(number)
+    pub(super) fn keep<R: Row>(&self, loaded: &Opened, bytes: &[u8]) {
+        for block_number in 0..loaded.segment.blocks::<R>() {
+            if let Some(range) = loaded.segment.block_range::<R>(block_number)
                 && let Some(block) = bytes.get(range.start as usize..range.end as usize)
             {
                 // A copy, so that one block does not keep the whole segment in memory.
-                self.context.cache.insert(self.block_name::<R>(&opened.name, number), Bytes::copy_from_slice(block));
+                self.context
+                    .cache
+                    .insert(self.block_name::<R>(&loaded.name, block_number), Bytes::copy_from_slice(block));
             }
         }
     }
@@ -115,8 +117,8 @@ impl Index {
         self.context.keys.cache_name(b"head", &[name.to_string().as_bytes()])
     }
 
-    pub(super) fn block_name<R: Row>(&self, name: &ObjectName, number: usize) -> [u8; 32] {
-        let position = [u64::from(R::KIND).to_le_bytes(), (number as u64).to_le_bytes()].concat();
+    pub(super) fn block_name<R: Row>(&self, name: &ObjectName, block_number: usize) -> [u8; 32] {
+        let position = [u64::from(R::KIND).to_le_bytes(), (block_number as u64).to_le_bytes()].concat();
         self.context.keys.cache_name(b"page", &[name.to_string().as_bytes(), &position])
     }
 }

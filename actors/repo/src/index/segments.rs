@@ -1,4 +1,4 @@
-//! The set of index segments that a job may use.
+//! The set of index segments that a run may use.
 
 use std::{collections::BTreeSet, fmt, sync::Arc};
 
@@ -10,19 +10,19 @@ use protocol::{
 
 use crate::error::RepoError;
 
-/// Further sources for chunks that the initial segments lack. Only read-only jobs use it.
+/// Further sources for chunks that the initial segments lack. Only read-only runs use it.
 #[env::boxed]
 pub trait FallbackIndex: fmt::Debug + Send + Sync {
     /// The client's own segments that published ones have replaced but that are still stored. Called once.
     async fn names(&self) -> Result<Vec<ObjectName>, RepoError>;
 
-    /// The segments published since the last call or the start of the job. With `wait`, it waits a while for some.
+    /// The segments published since the last call or the start of the run. With `wait`, it waits a while for some.
     ///
     /// The index can be temporarily incomplete while a cluster republishes it after a rebuild or the loss of a segment.
     async fn published(&self, wait: bool) -> Result<Vec<SharedSegment>, RepoError>;
 
-    /// The segments of the storage's copies, unless `published` or an earlier call has returned them. A copy that has
-    /// missed a prune holds chunks in packs that the primary's index no longer names.
+    /// The segments of the storage's copies, unless `newly_published` or an earlier call has returned them. A copy that
+    /// has missed a prune holds chunks in packs that the primary's index no longer names.
     async fn of_copies(&self) -> Result<Vec<SharedSegment>, RepoError> {
         Ok(Vec::new())
     }
@@ -43,7 +43,7 @@ pub struct ListedPack {
     pub len: u64,
 }
 
-/// The index segments that a job may use, and the objects that it must avoid.
+/// The index segments that a run may use, and the objects that it must avoid.
 #[derive(Debug, Clone, Default)]
 pub struct Segments {
     /// The client's own, oldest first.
@@ -52,7 +52,7 @@ pub struct Segments {
     pub shared: Vec<SharedSegment>,
     /// The suspect objects.
     pub suspects: BTreeSet<ObjectName>,
-    /// Whether to use suspect objects when there is no other copy. Only for read-only jobs.
+    /// Whether to use suspect objects when there is no other copy. Only for read-only runs.
     pub last_resort: bool,
     /// Consulted when no segment has a chunk.
     pub fallback_index: Option<Arc<dyn FallbackIndex>>,
@@ -65,7 +65,7 @@ impl Segments {
         Self { own: view.own.clone(), shared: view.shared.clone(), suspects, last_resort: false, fallback_index: None }
     }
 
-    /// Enables the fallbacks of a read-only job, which tries every possible copy.
+    /// Enables the fallbacks of a read-only run, which tries every possible copy.
     pub fn reading(self, fallback_index: Arc<dyn FallbackIndex>) -> Self {
         Self { last_resort: true, fallback_index: Some(fallback_index), ..self }
     }
@@ -81,8 +81,12 @@ impl Segments {
 
     /// The segments that a client's snapshots in one repository wrote.
     pub fn of_snapshots(snapshots: &[SnapshotRecord], client: &ClientId, repository: &RepositoryId) -> Self {
-        let mine = snapshots.iter().filter(|snapshot| snapshot.client == *client && snapshot.repository == *repository);
-        Self { own: mine.flat_map(|snapshot| snapshot.commit.segments.iter().copied()).collect(), ..Self::default() }
+        let own_snapshots =
+            snapshots.iter().filter(|snapshot| snapshot.client == *client && snapshot.repository == *repository);
+        Self {
+            own: own_snapshots.flat_map(|snapshot| snapshot.commit.segments.iter().copied()).collect(),
+            ..Self::default()
+        }
     }
 }
 

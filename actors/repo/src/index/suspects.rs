@@ -43,10 +43,10 @@ impl Index {
     pub async fn suspects(&self, lost_packs: &BTreeSet<ObjectName>) -> Result<Option<Suspects>, RepoError> {
         let mut lost = BTreeSet::new();
         let segments_to_search = if lost_packs.is_empty() { &[] } else { self.named.as_slice() };
-        for &named in segments_to_search {
-            match self.opened(named).await? {
-                Some(opened) => self.lost_in(&opened, lost_packs, &mut lost).await?,
-                None if self.segments.suspects.contains(&named.name) => {}
+        for &listed in segments_to_search {
+            match self.opened(listed).await? {
+                Some(loaded) => self.lost_in(&loaded, lost_packs, &mut lost).await?,
+                None if self.segments.suspects.contains(&listed.name) => {}
                 // An unreadable segment may hide chunks of the lost packs.
                 None => return Ok(None),
             }
@@ -65,11 +65,11 @@ impl Index {
 
     /// Returns those of the `lost` chunks for which the index has no other usable location.
     async fn nowhere_else(&self, lost: BTreeSet<ChunkId>) -> Result<Vec<ChunkId>, RepoError> {
-        let all = lost.into_iter().collect::<Vec<ChunkId>>();
+        let candidates = lost.into_iter().collect::<Vec<ChunkId>>();
         let mut lost = Vec::new();
-        for some in all.chunks(LOOKUP_BATCH) {
-            let homes = self.find_all(some).await?;
-            lost.extend(some.iter().zip(homes).filter(|(_, home)| home.is_none()).map(|(id, _)| *id));
+        for batch in candidates.chunks(LOOKUP_BATCH) {
+            let locations = self.find_all(batch).await?;
+            lost.extend(batch.iter().zip(locations).filter(|(_, location)| location.is_none()).map(|(id, _)| *id));
         }
         Ok(lost)
     }
@@ -77,24 +77,25 @@ impl Index {
     /// Adds to `lost` the chunks that a segment locates in `lost_packs`.
     async fn lost_in(
         &self,
-        opened: &Opened,
+        loaded: &Opened,
         lost_packs: &BTreeSet<ObjectName>,
         lost: &mut BTreeSet<ChunkId>,
     ) -> Result<(), RepoError> {
-        let segment = &opened.segment;
+        let segment = &loaded.segment;
         let mut pack_numbers = BTreeSet::new();
         for lost_pack in lost_packs {
             for block in segment.blocks_of_pack(lost_pack) {
-                let packs = self.rows::<PackRow>(opened, block).await?;
-                let at = packs.binary_search_by_key(lost_pack, |pack| pack.name).ok();
-                pack_numbers.extend(at.map(|at| segment.first_row::<PackRow>(block) + at as u32));
+                let packs = self.rows::<PackRow>(loaded, block).await?;
+                let row_position = packs.binary_search_by_key(lost_pack, |pack| pack.name).ok();
+                pack_numbers
+                    .extend(row_position.map(|row_position| segment.first_row::<PackRow>(block) + row_position as u32));
             }
         }
         if pack_numbers.is_empty() {
             return Ok(());
         }
         for block in 0..segment.blocks::<ChunkRow>() {
-            let rows = self.rows::<ChunkRow>(opened, block).await?;
+            let rows = self.rows::<ChunkRow>(loaded, block).await?;
             lost.extend(rows.iter().filter(|row| pack_numbers.contains(&row.pack)).map(|row| row.id));
         }
         Ok(())

@@ -30,7 +30,7 @@ const TABLES_IN_FLIGHT: usize = 16;
 struct Row {
     /// The first bytes of its id: enough to find it by.
     lead: u64,
-    /// An index into `Tables::packs`.
+    /// An index into `PackTables::packs`.
     pack: u32,
     offset: u32,
     len: u32,
@@ -40,7 +40,7 @@ struct Row {
 #[derive(Default)]
 pub(super) struct Tables {
     packs: Vec<PackRow>,
-    /// Sorted by `lead`.
+    /// Sorted by `id_prefix`.
     rows: Vec<Row>,
 }
 
@@ -48,13 +48,13 @@ impl Tables {
     /// Reads the tables of these packs. One that is missing, damaged or not understood is left
     /// out: its chunks may be elsewhere.
     pub async fn read(context: &Context, packs: Vec<ListedPack>) -> Result<Self, RepoError> {
-        let mut read = stream::iter(packs)
+        let mut reads = stream::iter(packs)
             .map(|pack| async move { (pack, table(context, pack).await) })
             .buffered(TABLES_IN_FLIGHT);
         let mut tables = Self::default();
-        while let Some((pack, table)) = read.next().await {
+        while let Some((pack, table)) = reads.next().await {
             match table {
-                Ok((row, rows)) => tables.add(row, &rows),
+                Ok((pack_row, rows)) => tables.add(pack_row, &rows),
                 Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound | Kind::Invalid) => {
                     tracing::warn!(pack = %pack.name, error = error.full_message(), "cannot read a pack's table of contents");
                 }
@@ -65,14 +65,14 @@ impl Tables {
                 break;
             }
         }
-        tables.rows.sort_unstable_by_key(|row| (row.lead, row.pack));
+        tables.rows.sort_unstable_by_key(|pack_row| (pack_row.lead, pack_row.pack));
         Ok(tables)
     }
 
     fn add(&mut self, pack: PackRow, rows: &[pack::Row]) {
-        let number = self.packs.len() as u32;
+        let pack_position = self.packs.len() as u32;
         self.packs.push(pack);
-        let row = |row: &pack::Row| Row { lead: lead(&row.id), pack: number, offset: row.offset, len: row.len };
+        let row = |row: &pack::Row| Row { lead: lead(&row.id), pack: pack_position, offset: row.offset, len: row.len };
         let mut rows: Vec<Row> = rows.iter().map(row).collect();
         // Drop duplicates, with which a malicious pack could use up the row limit.
         rows.sort_unstable_by_key(|row| row.lead);
@@ -97,13 +97,13 @@ fn lead(id: &ChunkId) -> u64 {
 async fn table(context: &Context, pack: ListedPack) -> Result<(PackRow, Vec<pack::Row>), RepoError> {
     let key = context.keys.pack(pack.name);
     let read = |range: Range<u64>| async move {
-        let is_first = range.start == pack.len.saturating_sub(TAIL_LEN_USUAL);
+        let is_first_read = range.start == pack.len.saturating_sub(TAIL_LEN_USUAL);
         match context.objects.get(&key, Some(range)).await {
             // The unreadable bytes may precede the table, so retry with only the trailer.
-            Err(error) if is_first && error.kind == Kind::Corrupt => {
+            Err(error) if is_first_read && error.kind == Kind::Corrupt => {
                 context.objects.get(&key, Some(pack.len.saturating_sub(TRAILER_LEN as u64)..pack.len)).await
             }
-            end => end,
+            result => result,
         }
     };
     let table = packs::read_table(&context.keys.secrets.index, (pack.name, pack.len), TAIL_LEN_USUAL, read).await?;

@@ -26,15 +26,21 @@ pub(super) struct Wanted<'a> {
 }
 
 impl<'a> Wanted<'a> {
-    pub fn new(ids: &'a [ChunkId], all: bool) -> Self {
-        let mut open: Vec<usize> = (0..ids.len()).collect();
-        open.sort_unstable_by_key(|number| ids[*number]);
-        Self { ids, open, all, takes_anything: false, found: vec![Vec::new(); ids.len()] }
+    pub fn new(ids: &'a [ChunkId], wants_all_locations: bool) -> Self {
+        let mut unresolved: Vec<usize> = (0..ids.len()).collect();
+        unresolved.sort_unstable_by_key(|position| ids[*position]);
+        Self {
+            ids,
+            open: unresolved,
+            all: wants_all_locations,
+            takes_anything: false,
+            found: vec![Vec::new(); ids.len()],
+        }
     }
 
     /// The chunk of this number.
-    pub fn id(&self, number: usize) -> &'a ChunkId {
-        &self.ids[number]
+    pub fn id(&self, position: usize) -> &'a ChunkId {
+        &self.ids[position]
     }
 
     /// Whether nothing more is wanted.
@@ -53,45 +59,50 @@ impl<'a> Wanted<'a> {
     }
 
     /// Whether a location of this chunk is still wanted.
-    pub fn needs(&self, number: usize) -> bool {
-        self.all || self.found[number].is_empty()
+    pub fn needs(&self, position: usize) -> bool {
+        self.all || self.found[position].is_empty()
     }
 
     /// Ends the search for the chunks that have been found.
     pub fn close_found(&mut self) {
-        self.open.retain(|number| self.all || self.found[*number].is_empty());
+        self.open.retain(|position| self.all || self.found[*position].is_empty());
     }
 
     /// The wanted chunks in a segment's range of ids. A large index has hundreds of segments with narrow ranges.
-    pub fn in_range_of(&self, named: &Named) -> &[usize] {
-        let start = self.open.partition_point(|number| self.ids[*number].leading() < named.first);
+    pub fn in_range_of(&self, listed: &Named) -> &[usize] {
+        let start = self.open.partition_point(|position| self.ids[*position].leading() < listed.first);
         let rest = &self.open[start..];
-        &rest[..rest.partition_point(|number| self.ids[*number].leading() <= named.last)]
+        &rest[..rest.partition_point(|position| self.ids[*position].leading() <= listed.last)]
     }
 
     /// Groups the wanted chunks by the blocks of the segment that may contain them.
-    pub fn by_block(&self, named: &Named, segment: &IndexObject) -> Questions {
+    pub fn by_block(&self, listed: &Named, segment: &IndexObject) -> Questions {
         let mut blocks = Questions::new();
-        for &number in self.in_range_of(named) {
-            for block in segment.blocks_of_chunk(&self.ids[number]) {
-                blocks.entry(block).or_default().push(number);
+        for &position in self.in_range_of(listed) {
+            for block in segment.blocks_of_chunk(&self.ids[position]) {
+                blocks.entry(block).or_default().push(position);
             }
         }
         blocks
     }
 
     /// Records a location.
-    pub fn found(&mut self, number: usize, home: Home, origin: Origin) {
-        if self.needs(number) {
+    pub fn found(&mut self, position: usize, location: Home, origin: Origin) {
+        if self.needs(position) {
             // Nearly every chunk has one location, and a lookup may be for many chunks.
-            self.found[number].reserve_exact(1);
-            self.found[number].push((home, origin));
+            self.found[position].reserve_exact(1);
+            self.found[position].push((location, origin));
         }
     }
 }
 
-/// The questions about the chunks that `keeps` accepts.
-pub(super) fn select(questions: &Questions, keeps: impl Fn(usize) -> bool) -> Questions {
-    let kept = |numbers: &[usize]| numbers.iter().copied().filter(|number| keeps(*number)).collect::<Vec<_>>();
-    questions.iter().map(|(block, numbers)| (*block, kept(numbers))).filter(|(_, kept)| !kept.is_empty()).collect()
+/// The questions about the chunks that `should_keep` accepts.
+pub(super) fn select(chunks_by_block: &Questions, should_keep: impl Fn(usize) -> bool) -> Questions {
+    let kept =
+        |positions: &[usize]| positions.iter().copied().filter(|position| should_keep(*position)).collect::<Vec<_>>();
+    chunks_by_block
+        .iter()
+        .map(|(block, positions)| (*block, kept(positions)))
+        .filter(|(_, kept)| !kept.is_empty())
+        .collect()
 }

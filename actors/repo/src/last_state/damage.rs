@@ -21,9 +21,9 @@ impl View {
     /// directory of the region.
     #[env::boxed]
     pub async fn unreadable_paths(&self, snapshot: &Snapshot, region: &Region) -> Result<Region, RepoError> {
-        let damaged = self.damaged_directories(snapshot, region).await?;
+        let damaged_directories = self.damaged_directories(snapshot, region).await?;
         let mut borders = BTreeMap::new();
-        for directory in &damaged {
+        for directory in &damaged_directories {
             let What::Directory { content } = self.lookup(snapshot, directory).await?.what else { continue };
             for entry in self.list(content, None, usize::MAX).await?.entries {
                 let path = paths::join(directory, &entry.name);
@@ -34,7 +34,7 @@ impl View {
                 borders.insert(path, false);
             }
         }
-        borders.extend(damaged.into_iter().map(|directory| (directory, true)));
+        borders.extend(damaged_directories.into_iter().map(|directory| (directory, true)));
         Ok(Region::of_borders(borders).intersection(region))
     }
 

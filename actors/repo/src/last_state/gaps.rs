@@ -48,23 +48,23 @@ pub struct NamedPaths(BTreeMap<PathBuf, Role>);
 impl NamedPaths {
     /// Collects them from the newest snapshot of each series.
     pub fn of(newest_first: &[Snapshot]) -> Self {
-        let mut series = BTreeSet::new();
-        let mut named = BTreeMap::new();
-        for snapshot in newest_first.iter().filter(|snapshot| series.insert(snapshot.commit.series)) {
-            let role = if is_stream(snapshot) { Role::Apart } else { Role::Wanted };
+        let mut seen_series = BTreeSet::new();
+        let mut intended = BTreeMap::new();
+        for snapshot in newest_first.iter().filter(|snapshot| seen_series.insert(snapshot.commit.series)) {
+            let reason = if is_stream(snapshot) { Role::Apart } else { Role::Wanted };
             for source in sources(snapshot) {
-                assign(&mut named, source, role);
+                assign(&mut intended, source, reason);
             }
 
             let region = Region::of(sources(snapshot));
             let disks = snapshot.manifest.volumes.iter().map(|path| PathBuf::from(paths::os(path)));
-            let holds_source =
+            let contains_source =
                 |disk: &PathBuf| region.has_border_below(disk) || region.roots().any(|root| root == disk);
-            for disk in disks.filter(|disk| disk.parent().is_some() && holds_source(disk)) {
-                assign(&mut named, disk, Role::Apart);
+            for disk in disks.filter(|disk| disk.parent().is_some() && contains_source(disk)) {
+                assign(&mut intended, disk, Role::Apart);
             }
         }
-        Self(named)
+        Self(intended)
     }
 }
 
@@ -74,9 +74,9 @@ pub fn is_stream(snapshot: &Snapshot) -> bool {
     stats.directories == 0 && stats.files == 1
 }
 
-fn assign(roles: &mut BTreeMap<PathBuf, Role>, path: PathBuf, role: Role) {
-    let assigned = roles.entry(path).or_insert(role);
-    *assigned = role.max(*assigned);
+fn assign(candidates: &mut BTreeMap<PathBuf, Role>, path: PathBuf, reason: Role) {
+    let assigned = candidates.entry(path).or_insert(reason);
+    *assigned = reason.max(*assigned);
 }
 
 /// The gaps of one snapshot.
@@ -96,30 +96,30 @@ impl Gaps {
         lookup: &mut Lookup<'_>,
         uncovered: &Region,
         follows_gaps: bool,
-        named: &NamedPaths,
+        intended: &NamedPaths,
     ) -> Result<Self, RepoError> {
         let snapshot = lookup.snapshot;
-        let mut roles = named.0.clone();
+        let mut candidates = intended.0.clone();
         if follows_gaps {
             for root in uncovered.roots() {
-                assign(&mut roles, root.into(), Role::Wanted);
+                assign(&mut candidates, root.into(), Role::Wanted);
             }
         }
         for problem in losses(snapshot) {
-            assign(&mut roles, problem.path.as_str().into(), Role::Reported);
+            assign(&mut candidates, problem.path.as_str().into(), Role::Reported);
         }
         for source in sources(snapshot) {
-            assign(&mut roles, source, Role::Source);
+            assign(&mut candidates, source, Role::Source);
         }
         let in_sources = Region::of(sources(snapshot));
-        roles.retain(|path, _| in_sources.contains(path) && uncovered.overlaps(path));
+        candidates.retain(|path, _| in_sources.contains(path) && uncovered.overlaps(path));
 
         let mut gaps = Self::default();
-        for (path, role) in roles {
+        for (path, reason) in candidates {
             match lookup.find(&path).await? {
-                Found::Entry(entry) if is_hollow(lookup, &entry, role).await => gaps.hollow.push(path),
+                Found::Entry(entry) if is_hollow(lookup, &entry, reason).await => gaps.hollow.push(path),
                 // A path that only others want, and that the backup did not omit, had been deleted. That is no gap.
-                Found::Absent { is_omitted } if is_omitted || role != Role::Wanted => {
+                Found::Absent { is_omitted } if is_omitted || reason != Role::Wanted => {
                     gaps.add_absent(lookup, path).await?;
                 }
                 _ => {}
@@ -131,16 +131,16 @@ impl Gaps {
     /// Adds a path that has no entry. A database and its journals are a gap together or not at all.
     async fn add_absent(&mut self, lookup: &mut Lookup<'_>, path: PathBuf) -> Result<(), RepoError> {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        let stem = sqlite_names::ALL.iter().find_map(|suffix| name.strip_suffix(suffix));
-        let database = stem.map_or_else(|| path.clone(), |stem| path.with_file_name(stem));
+        let database_name = sqlite_names::ALL.iter().find_map(|suffix| name.strip_suffix(suffix));
+        let database = database_name.map_or_else(|| path.clone(), |database_name| path.with_file_name(database_name));
         if lookup.find(&database).await?.is_file() {
             return Ok(());
         }
         for journal in journals(&database) {
             // A stored `diary-journal` may be a document, but a WAL is useless without its database.
             let is_useless = !journal.to_string_lossy().ends_with(sqlite_names::ROLLBACK_JOURNAL);
-            let found = lookup.find(&journal).await?;
-            if matches!(found, Found::Absent { .. }) || found.is_file() && is_useless {
+            let state = lookup.find(&journal).await?;
+            if matches!(state, Found::Absent { .. }) || state.is_file() && is_useless {
                 self.absent.push(journal);
             }
         }
@@ -158,9 +158,9 @@ impl Gaps {
 }
 
 /// Whether an entry is a directory whose files the backup did not see.
-async fn is_hollow(lookup: &Lookup<'_>, entry: &Entry, role: Role) -> bool {
+async fn is_hollow(lookup: &Lookup<'_>, entry: &Entry, reason: Role) -> bool {
     let What::Directory { content } = &entry.what else { return false };
-    match (omissions(entry), role) {
+    match (omissions(entry), reason) {
         (Some(Omissions::Unknown), _) if content.is_empty() => true,
         // A marker such as CACHEDIR.TAG is stored without the files beside it.
         (Some(Omissions::Unknown), Role::Wanted | Role::Apart) => {

@@ -52,9 +52,9 @@ impl<'a> Lookup<'a> {
     #[env::boxed]
     pub async fn find(&mut self, path: &Path) -> Result<Found, RepoError> {
         let Ok(names) = paths::components(path) else { return Ok(Found::Absent { is_omitted: false }) };
-        let shared = self.trail.iter().zip(&names).take_while(|(entry, name)| entry.name == **name).count();
-        self.trail.truncate(shared);
-        for name in &names[shared..] {
+        let shared_depth = self.trail.iter().zip(&names).take_while(|(entry, name)| entry.name == **name).count();
+        self.trail.truncate(shared_depth);
+        for name in &names[shared_depth..] {
             let parent = self.deepest();
             let What::Directory { content } = &parent.what else { return Ok(Found::BelowFile) };
             match self.view.trees.find(content.clone(), std::slice::from_ref(name)).await {

@@ -41,7 +41,7 @@ pub struct Layer {
     pub region: Region,
 }
 
-/// The search for the last state. The caller passes each snapshot that `next_needed` names to `add`.
+/// The search for the last state. The caller passes each snapshot that `next_needed` names to `add_snapshot`.
 pub struct LastState<'a> {
     snapshots: &'a [Snapshot],
     named: NamedPaths,
@@ -103,8 +103,8 @@ impl<'a> LastState<'a> {
     /// The position of the next snapshot that may supply something.
     pub fn next_needed(&mut self) -> Option<usize> {
         loop {
-            let index = self.next;
-            let snapshot = self.snapshots.get(index)?;
+            let snapshot_position = self.next;
+            let snapshot = self.snapshots.get(snapshot_position)?;
             self.next += 1;
             let successor = self.successors.insert(snapshot.commit.series, snapshot);
             let scope = self.scopes.entry(snapshot.commit.series).or_insert_with(|| Scope::of(snapshot));
@@ -116,19 +116,19 @@ impl<'a> LastState<'a> {
                 !self.avoids_damage && successor.is_some_and(|successor| has_same_gaps(snapshot, successor));
             let may_fill_gaps = !adds_nothing && !self.uncovered_in(snapshot).is_empty();
             if may_fill_gaps || !self.completable_by(snapshot).is_empty() {
-                return Some(index);
+                return Some(snapshot_position);
             }
         }
     }
 
     /// Assigns to a snapshot the paths that it covers and no newer one does. After an error, nothing has changed.
     #[env::boxed]
-    pub async fn add(&mut self, index: usize, view: &View) -> Result<(), RepoError> {
-        let snapshot = &self.snapshots[index];
+    pub async fn add(&mut self, snapshot_position: usize, view: &View) -> Result<(), RepoError> {
+        let snapshot = &self.snapshots[snapshot_position];
         let mut lookup = Lookup::new(view, snapshot);
         let uncovered = self.uncovered_in(snapshot);
         // The limits that `within` sets for the first snapshot are not the gaps of a newer one.
-        let follows_gaps = index > 0 || self.avoids_damage;
+        let follows_gaps = snapshot_position > 0 || self.avoids_damage;
         let gaps = Gaps::find(&mut lookup, &uncovered, follows_gaps, &self.named).await?;
         let mut covered = gaps.subtract_from(sources(snapshot)).intersection(&uncovered);
         if self.avoids_damage {
@@ -146,51 +146,51 @@ impl<'a> LastState<'a> {
         // A hollow directory belongs to the newest snapshot that has it, even if it lies inside another one.
         let mut new_hollow = gaps.hollow;
         new_hollow.retain(|path| uncovered.contains(path) && !self.hollow.contains(path));
-        let known_borders = self.hollow.iter().map(|path| (path.clone(), false));
-        let borders = new_hollow.iter().map(|path| (path.clone(), true)).chain(known_borders).collect();
+        let earlier_hollow_borders = self.hollow.iter().map(|path| (path.clone(), false));
+        let borders = new_hollow.iter().map(|path| (path.clone(), true)).chain(earlier_hollow_borders).collect();
         let hollow_region = Region::of_borders(borders).intersection(&uncovered).minus(&covered);
         let mut region = hollow_region.union(&supplied);
 
         // Supply the names that the layers of other jobs have excluded.
         let mut takeovers = BTreeMap::<usize, Takeover>::new();
-        for (position, directory) in self.completable_by(snapshot) {
-            let takeover = takeovers.entry(*position).or_default();
-            directory.complete_from(&mut lookup, &self.layers[*position].region, takeover).await?;
+        for (layer_position, directory) in self.completable_by(snapshot) {
+            let takeover = takeovers.entry(*layer_position).or_default();
+            directory.complete_from(&mut lookup, &self.layers[*layer_position].region, takeover).await?;
         }
         let mut displaced = Vec::new();
         let mut has_damage = false;
-        for (position, takeover) in takeovers {
+        for (layer_position, takeover) in takeovers {
             // The source of a third job may lie inside a supplied directory.
-            region = region.union(&Region::of(takeover.supplied).intersection(&self.layers[position].region));
+            region = region.union(&Region::of(takeover.supplied).intersection(&self.layers[layer_position].region));
             displaced.extend(takeover.displaced);
             has_damage |= takeover.has_damage;
         }
-        let overlap = region.intersection(&self.sources_of_other_jobs(index));
-        let partial = PartialDirectory::find_all(view, snapshot, &overlap).await?;
+        let overlap = region.intersection(&self.sources_of_other_jobs(snapshot_position));
+        let partial_directories = PartialDirectory::find_all(view, snapshot, &overlap).await?;
 
         // Newer layers hand over what this snapshot fills in their hollow and partial directories.
         if !self.hollow.is_empty() || !self.partial.is_empty() {
-            let ceded = region.union(&Region::of(displaced));
+            let taken_over = region.union(&Region::of(displaced));
             for layer in &mut self.layers {
-                layer.region = layer.region.minus(&ceded);
+                layer.region = layer.region.minus(&taken_over);
             }
         }
         if has_damage {
-            self.damaged.push(index);
+            self.damaged.push(snapshot_position);
         }
-        let position = self.layers.len();
-        self.partial.extend(partial.into_iter().map(|directory| (position, directory)));
+        let layer_position = self.layers.len();
+        self.partial.extend(partial_directories.into_iter().map(|directory| (layer_position, directory)));
         self.covered = self.covered.union(&covered).union(&Region::of(journal_paths));
         self.hollow.retain(|path| !supplied.contains(path));
         self.hollow.extend(new_hollow);
-        self.layers.push(Layer { index, region });
+        self.layers.push(Layer { index: snapshot_position, region });
         Ok(())
     }
 
     /// The snapshots whose damaged directories may hide files that another job has excluded, by their positions.
     pub fn take_damage(&mut self) -> Vec<(usize, RepoError)> {
         let error = RepoError::corrupt("a directory that may have files which another job excludes is damaged");
-        self.damaged.drain(..).map(|index| (index, error.clone())).collect()
+        self.damaged.drain(..).map(|snapshot_position| (snapshot_position, error.clone())).collect()
     }
 
     /// The layers that supply something, the newest first.
@@ -205,17 +205,17 @@ impl<'a> LastState<'a> {
             return Vec::new();
         }
         let in_sources = Region::of(sources(snapshot));
-        let is_completable = |(position, directory): &&(usize, PartialDirectory)| {
-            let omitting = &self.snapshots[self.layers[*position].index];
-            !is_same_job(omitting, snapshot) && in_sources.contains(&directory.path)
+        let is_completable = |(layer_position, directory): &&(usize, PartialDirectory)| {
+            let omitting_snapshot = &self.snapshots[self.layers[*layer_position].index];
+            !is_same_job(omitting_snapshot, snapshot) && in_sources.contains(&directory.path)
         };
         self.partial.iter().filter(is_completable).collect()
     }
 
-    /// The sources of the current snapshots that follow the one at `index`, and belong to other jobs.
-    fn sources_of_other_jobs(&self, index: usize) -> Region {
-        let later = self.snapshots[index + 1..].iter().filter(|later| self.current.contains(&later.id));
-        Region::of(later.filter(|later| !is_same_job(later, &self.snapshots[index])).flat_map(sources))
+    /// The sources of the current snapshots that follow the one at `snapshot_position`, and belong to other jobs.
+    fn sources_of_other_jobs(&self, snapshot_position: usize) -> Region {
+        let later = self.snapshots[snapshot_position + 1..].iter().filter(|later| self.current.contains(&later.id));
+        Region::of(later.filter(|later| !is_same_job(later, &self.snapshots[snapshot_position])).flat_map(sources))
     }
 
     /// The part of a snapshot's sources that its series is still meant to back up, and that no newer snapshot covers.
@@ -229,13 +229,13 @@ impl<'a> LastState<'a> {
         let hollow = self.hollow.iter().map(PathBuf::as_path).filter(|path| region.contains(path));
         let mut absent = Vec::new();
         for path in region.roots().chain(hollow) {
-            let is_there = match lookup.find(path).await? {
+            let is_present = match lookup.find(path).await? {
                 Found::Entry(entry) => matches!(entry.what, What::Directory { .. }) || !self.hollow.contains(path),
                 // The restore reports the damage.
                 Found::Damaged => true,
                 Found::Absent { .. } | Found::BelowFile => false,
             };
-            if !is_there {
+            if !is_present {
                 absent.push(path.to_path_buf());
             }
         }
@@ -260,11 +260,11 @@ impl Scope {
     /// Adds the paths that went missing between two snapshots. A manifest does not list a policy's missing source.
     fn add_missing_sources(&mut self, older: &Snapshot, successor: &Snapshot) {
         let missing_before = older.commit.coverage().emptied;
-        let count = self.missing.len();
+        let missing_count = self.missing.len();
         self.missing.retain(|digest| missing_before.contains(digest));
-        if self.missing.len() < count {
-            let dropped = Region::of(sources(older)).minus(&Region::of(sources(successor)));
-            self.region = self.region.union(&dropped);
+        if self.missing.len() < missing_count {
+            let dropped_sources = Region::of(sources(older)).minus(&Region::of(sources(successor)));
+            self.region = self.region.union(&dropped_sources);
         }
     }
 }
@@ -287,7 +287,7 @@ fn losses(snapshot: &Snapshot) -> impl Iterator<Item = &Problem> {
 /// spares reading the trees of a whole history for a source that has always been empty or unreadable.
 fn has_same_gaps(older: &Snapshot, successor: &Snapshot) -> bool {
     // An import is not compared with its predecessor, so it reports no source as emptied.
-    let unlisted = |snapshot: &Snapshot| {
+    let unlisted_problems = |snapshot: &Snapshot| {
         let manifest = &snapshot.manifest;
         manifest.stats.problems.saturating_sub(manifest.problems.len() as u64)
     };
@@ -296,6 +296,6 @@ fn has_same_gaps(older: &Snapshot, successor: &Snapshot) -> bool {
         && !successor.is_foreign()
         && older.manifest.paths == successor.manifest.paths
         && older.manifest.excludes == successor.manifest.excludes
-        && unlisted(older) >= unlisted(successor)
+        && unlisted_problems(older) >= unlisted_problems(successor)
         && losses(successor).all(|problem| older_losses.contains(&(&problem.path, &problem.reason)))
 }

@@ -52,21 +52,21 @@ impl PartialDirectory {
     /// Finds those in `area`. It reads every directory there.
     #[env::boxed]
     pub async fn find_all(view: &View, snapshot: &Snapshot, area: &Region) -> Result<Vec<Self>, RepoError> {
-        let mut found = Vec::new();
+        let mut directories = Vec::new();
         if area.is_empty() {
-            return Ok(found);
+            return Ok(directories);
         }
-        found.extend(Self::read(view, "/".into(), &snapshot.manifest.root, area).await?);
+        directories.extend(Self::read(view, "/".into(), &snapshot.manifest.root, area).await?);
         let mut walk = Walk::new("/".into(), snapshot.manifest.directory());
         while let Some(event) = walk.next(&view.trees).await? {
             match event {
                 Event::Enter(path, _) if !area.overlaps(&path) => walk.skip(),
-                Event::Enter(path, entry) => found.extend(Self::read(view, path, &entry, area).await?),
+                Event::Enter(path, entry) => directories.extend(Self::read(view, path, &entry, area).await?),
                 // The restore reports any damage.
                 _ => {}
             }
         }
-        Ok(found)
+        Ok(directories)
     }
 
     /// Returns `None` for a directory that omits nothing, or lies outside `area`.
@@ -98,9 +98,9 @@ impl PartialDirectory {
         region: &Region,
         takeover: &mut Takeover,
     ) -> Result<(), RepoError> {
-        let found = lookup.find(&self.path).await?;
-        takeover.has_damage |= matches!(found, Found::Damaged);
-        let Found::Entry(directory) = found else { return Ok(()) };
+        let state = lookup.find(&self.path).await?;
+        takeover.has_damage |= matches!(state, Found::Damaged);
+        let Found::Entry(directory) = state else { return Ok(()) };
         let What::Directory { content } = directory.what else { return Ok(()) };
         let page = lookup.view.list(content, None, usize::MAX).await?;
         takeover.has_damage |= page.damage.is_some();

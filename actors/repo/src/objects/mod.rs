@@ -1,4 +1,4 @@
-//! The interface through which jobs read and write storage objects.
+//! The interface through which runs read and write storage objects.
 
 pub(crate) mod uplink;
 
@@ -15,7 +15,7 @@ use crate::error::{Kind, RepoError};
 const CHECKS_IN_FLIGHT: usize = 32;
 
 /// An object store as the data plane sees it. Tickets, retries and the choice of
-/// another orchestrator are the implementor's: an error that comes out ends the job.
+/// another orchestrator are the implementor's: an error that comes out ends the run.
 #[env::boxed]
 pub trait Objects: Send + Sync {
     /// Stores an object. The key's name carries the SHA-256 of `body`. An object
@@ -28,7 +28,7 @@ pub trait Objects: Send + Sync {
     /// Reads an object, or the bytes `range` of it. The result has exactly the
     /// length of the range, or is shorter only if the object is.
     async fn get(&self, key: &ObjectKey, range: Option<Range<u64>>) -> Result<Bytes, RepoError>;
-    /// The number of requests that have had to be repeated so far. A job makes fewer at once when it rises.
+    /// The number of requests that have had to be repeated so far. A run makes fewer at once when it rises.
     fn retries(&self) -> u64 {
         0
     }

@@ -112,7 +112,8 @@ impl Turn {
     /// The size to which a pack of `len` bytes should be cut, if it is too large for the link.
     pub fn smaller_size(&self, len: usize) -> Option<usize> {
         let size = self.uplink.state.borrow().pack_bytes();
-        // The margin lies below that of `Transfer::too_large`, so that no upload is abandoned as it starts.
+        // The margin lies below that of `MeteredUpload::wait_until_too_large`, so that no upload is abandoned as it
+        // starts.
         (len > size.saturating_add(size / 4)).then_some(size)
     }
 
@@ -203,20 +204,20 @@ impl UploadMeter {
         progress.add_in_flight(bytes);
 
         let began = *attempt.began.get_or_insert(now);
-        let mut measured = None;
+        let mut measured_rate = None;
         if now.time_since(began) >= WARM_UP {
             progress.resume();
             let warmed_up = *attempt.warmed_up.get_or_insert(now);
-            measured = (now.time_since(warmed_up) >= MEASUREMENT_MIN).then(|| now.rate_since(warmed_up));
+            measured_rate = (now.time_since(warmed_up) >= MEASUREMENT_MIN).then(|| now.rate_since(warmed_up));
         }
         state.send_if_modified(|state| {
             state.sent += bytes;
-            state.rate = measured.or(state.rate);
-            measured.is_some()
+            state.rate = measured_rate.or(state.rate);
+            measured_rate.is_some()
         });
 
-        let size = state.borrow().pack_bytes() as u64;
-        if self.len.saturating_sub(attempt.sent) > size.saturating_add(size / 2) {
+        let pack_bytes_max = state.borrow().pack_bytes() as u64;
+        if self.len.saturating_sub(attempt.sent) > pack_bytes_max.saturating_add(pack_bytes_max / 2) {
             self.too_large.notify_one();
         }
     }
@@ -229,11 +230,11 @@ impl UploadMeter {
             return;
         }
         let now = self.uplink.mark();
-        let measured = now.rate_since(began);
+        let measured_rate = now.rate_since(began);
         // A short upload may not have filled the link.
         let is_short = now.time_since(began).as_secs() < UPLOAD_SECS_TARGET / 2;
         self.uplink.state.send_modify(|state| {
-            state.rate = state.rate.map(|rate| if is_short { rate.max(measured) } else { measured });
+            state.rate = state.rate.map(|rate| if is_short { rate.max(measured_rate) } else { measured_rate });
         });
     }
 }

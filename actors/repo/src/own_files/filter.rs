@@ -44,8 +44,8 @@ impl Filter {
     pub fn of(user: &LocalUser, manifest: &Manifest, system: System) -> Option<Self> {
         let is_profile = path::is_windows(&user.home);
         // The root directory or a whole drive is nobody's home.
-        let parents = user.home.ancestors().count() - 1;
-        if is_profile != (manifest.system() == System::Windows) || parents <= usize::from(is_profile) {
+        let home_depth = user.home.ancestors().count() - 1;
+        if is_profile != (manifest.system() == System::Windows) || home_depth <= usize::from(is_profile) {
             return None;
         }
         if is_profile {

@@ -25,28 +25,28 @@ pub(super) async fn granted_excerpt(
     snapshot: &Snapshot,
 ) -> Result<Option<OwnExcerpt>, RepoError> {
     let keys = &view.context.keys;
-    let mut ways = Vec::new();
+    let mut chains = Vec::new();
     let mut sources = Vec::new();
     for folder in &user.granted {
-        let mut way = match excerpt::way(view, snapshot, folder).await {
+        let mut chain = match excerpt::way(view, snapshot, folder).await {
             Err(error) if error.kind == Kind::NotFound => continue,
-            way => way?,
+            chain => chain?,
         };
-        if may_have_followed_link(&snapshot.manifest, folder, &way) {
+        if may_have_followed_link(&snapshot.manifest, folder, &chain) {
             continue;
         }
-        let Some(entry) = way.last_mut().filter(|entry| is_directory(entry)) else { continue };
+        let Some(entry) = chain.last_mut().filter(|entry| is_directory(entry)) else { continue };
         sources.extend(own_sources(view, &snapshot.manifest, Filter::Granted, folder, entry).await?);
         Filter::Granted.mask_entry(keys, user, entry);
-        ways.push(way);
+        chains.push(chain);
     }
-    if ways.is_empty() {
+    if chains.is_empty() {
         return Ok(None);
     }
-    let Some(first) = user.granted.first() else { return Ok(None) };
+    let Some(first_folder) = user.granted.first() else { return Ok(None) };
 
-    let (root, nodes) = excerpt::nest(keys, &ways)?;
-    let mut manifest = excerpt::manifest(snapshot, first, root);
+    let (root, nodes) = excerpt::nest(keys, &chains)?;
+    let mut manifest = excerpt::manifest(snapshot, first_folder, root);
     sources.sort();
     sources.dedup();
     manifest.paths = sources;
@@ -60,11 +60,14 @@ pub(super) async fn granted_excerpt(
 }
 
 /// Whether the folder may hold files from elsewhere. A backup follows the links among the parents of a source, and
-/// stores them as directories, so a policy could name `FOLDER/link/shadow`. `way` leads from the root to the folder.
-fn may_have_followed_link(manifest: &Manifest, folder: &Path, way: &[Entry]) -> bool {
+/// stores them as directories, so a policy could name `FOLDER/link/shadow`. `chain` leads from the root to the folder.
+fn may_have_followed_link(manifest: &Manifest, folder: &Path, chain: &[Entry]) -> bool {
     // Whoever can write above the folder can replace the folder itself with a link.
-    let is_replaceable =
-        way.iter().rev().skip(1).any(|above| above.attributes.uid != 0 || above.attributes.mode & 0o022 != 0);
+    let is_replaceable = chain
+        .iter()
+        .rev()
+        .skip(1)
+        .any(|ancestor| ancestor.attributes.uid != 0 || ancestor.attributes.mode & 0o022 != 0);
     let depth_max = if is_replaceable { 0 } else { 1 };
     let mut sources = manifest.paths.iter().map(|source| PathBuf::from(paths::os(source)));
     sources.any(|source| source.strip_prefix(folder).is_ok_and(|below| below.iter().count() > depth_max))

@@ -55,22 +55,22 @@ impl LocalUser {
         }
         let system = view.context.files.system();
         let Some(filter) = Filter::of(self, &snapshot.manifest, system) else { return Ok(None) };
-        let Some((home, mut way)) = self.find_home(view, snapshot, filter).await? else { return Ok(None) };
+        let Some((home, mut chain)) = self.find_home(view, snapshot, filter).await? else { return Ok(None) };
         let keys = &view.context.keys;
-        let Some(entry) = way.last_mut().filter(|entry| filter.below().admits(entry)) else {
+        let Some(entry) = chain.last_mut().filter(|entry| filter.below().admits(entry)) else {
             return Ok(None);
         };
         let sources = own_sources(view, &snapshot.manifest, filter, &home, entry).await?;
         filter.mask_entry(keys, self, entry);
 
-        let (root, nodes) = excerpt::nest(keys, &[way])?;
+        let (root, nodes) = excerpt::nest(keys, &[chain])?;
         let mut manifest = excerpt::manifest(snapshot, &home, root);
         manifest.paths = sources;
         // The other tags are the admin's, and may describe other users' files.
         let job = protocol::job::JobName::of_snapshot(&snapshot.commit.series, &snapshot.manifest.tags);
         manifest.tags.extend(job.and_then(|job| job.tag()));
         manifest.users =
-            snapshot.manifest.users.iter().filter(|it| it.name.0 == self.name.as_bytes()).cloned().collect();
+            snapshot.manifest.users.iter().filter(|owner| owner.name.0 == self.name.as_bytes()).cloned().collect();
         // The restore gives files back to their groups by name.
         manifest.groups.clone_from(&snapshot.manifest.groups);
         let excerpt = excerpt::assemble(keys, snapshot, &home, &manifest, nodes);
@@ -86,12 +86,12 @@ impl LocalUser {
     ) -> Result<Option<(PathBuf, Vec<Entry>)>, RepoError> {
         // A snapshot stores real paths, and `/home` or the home directory may be a symbolic link.
         let files = view.context.files.clone();
-        let named = self.home.clone();
-        let real = view.context.run(move || real_home(&*files, &named, filter)).await;
-        for home in [&self.home, &real] {
+        let configured_home = self.home.clone();
+        let resolved_home = view.context.run(move || real_home(&*files, &configured_home, filter)).await;
+        for home in [&self.home, &resolved_home] {
             let home = Box::pin(spelling::stored_spelling(view, snapshot, home)).await?;
             match excerpt::way(view, snapshot, &home).await {
-                Ok(way) if way.last().is_some_and(is_directory) => return Ok(Some((home, way))),
+                Ok(chain) if chain.last().is_some_and(is_directory) => return Ok(Some((home, chain))),
                 Err(error) if error.kind != Kind::NotFound => return Err(error),
                 _ => {}
             }
@@ -103,19 +103,19 @@ impl LocalUser {
     #[env::boxed]
     pub async fn names(&self, view: &View, masked: Branch) -> Result<OwnNames, RepoError> {
         // The bytes are verified by their id alone, so that a wrong key is never taken for damage.
-        let sealed = view.trees.encrypted(&masked.node.id).await?;
+        let encrypted = view.trees.encrypted(&masked.node.id).await?;
         let keys = view.context.keys.clone();
         let user = self.clone();
-        let open = move || {
+        let decrypt_and_filter = move || {
             let refusal = |_| RepoError::new(Kind::Denied, "this is not one of your directories");
             let filter = Filter::of_masked(&masked.node);
             let mut branch = masked;
             filter.toggle_mask(&keys, &user, &mut branch.node);
-            let node = ChunkDecryptor::new()?.open_node_as_guest(&sealed, &branch.node).map_err(refusal)?;
+            let node = ChunkDecryptor::new()?.open_node_as_guest(&encrypted, &branch.node).map_err(refusal)?;
             let names = tree::decode(&node, &branch).map_err(|error| refusal(RepoError::decoding("a node", error)))?;
             Ok(filter.apply(&keys, &user, names))
         };
-        view.context.run(open).await
+        view.context.run(decrypt_and_filter).await
     }
 }
 
@@ -125,24 +125,24 @@ impl LocalUser {
 #[env::boxed]
 pub async fn encrypted_chunks(view: &View, ids: &[ChunkId]) -> Result<Vec<Result<Blob, RepoError>>, RepoError> {
     let mut references = Vec::new();
-    let mut count = 0;
+    let mut answered_count = 0;
     let mut bytes = 0;
-    for (id, home) in ids.iter().zip(view.index.find_all(ids).await?) {
-        bytes += home.map_or(0, |home| home.len as usize);
+    for (id, location) in ids.iter().zip(view.index.find_all(ids).await?) {
+        bytes += location.map_or(0, |location| location.len as usize);
         // The first chunk is always answered, so that the caller makes progress.
-        if count > 0 && bytes > limits::LOCAL_CHUNKS_BYTES_MAX {
+        if answered_count > 0 && bytes > limits::LOCAL_CHUNKS_BYTES_MAX {
             break;
         }
-        count += 1;
-        let keyless = |len| ChunkRef { id: *id, key: MessageKey([0; 32]), len, under: Under::Own(0) };
-        references.extend(home.map(|home| keyless(home.len)));
+        answered_count += 1;
+        let keyless_reference = |len| ChunkRef { id: *id, key: MessageKey([0; 32]), len, under: Under::Own(0) };
+        references.extend(location.map(|location| keyless_reference(location.len)));
     }
 
     let fetched = view.cache_fetcher.clone().without_decryption().fetch(&references).await?;
     let mut chunks = Vec::new();
-    for id in &ids[..count] {
+    for id in &ids[..answered_count] {
         chunks.push(match fetched.chunks.get(id) {
-            Some(chunk) => chunk.clone().map(|sealed| Blob(sealed.to_vec())),
+            Some(chunk) => chunk.clone().map(|encrypted| Blob(encrypted.to_vec())),
             None => Err(trees::missing(&view.index, id).await?),
         });
     }
@@ -153,14 +153,14 @@ pub async fn encrypted_chunks(view: &View, ids: &[ChunkId]) -> Result<Vec<Result
 ///
 /// A user could point their own link behind a directory that is closed to them. On Windows, the uid names no owner.
 fn real_home(files: &dyn Files, home: &Path, filter: Filter) -> PathBuf {
-    let mut real = paths::resolve_parents(files, home);
-    let is_owned_by_root = filter != Filter::Profile && files.stat(&real).is_ok_and(|found| found.uid == 0);
+    let mut resolved = paths::resolve_parents(files, home);
+    let is_owned_by_root = filter != Filter::Profile && files.stat(&resolved).is_ok_and(|metadata| metadata.uid == 0);
     if is_owned_by_root {
         // Only parents are resolved, so a dummy name makes the home directory one of them.
-        real = paths::resolve_parents(files, &real.join("_"));
-        real.pop();
+        resolved = paths::resolve_parents(files, &resolved.join("_"));
+        resolved.pop();
     }
-    real
+    resolved
 }
 
 /// Whether a snapshot was imported from another host, where the same account name may be another person's.
@@ -179,7 +179,7 @@ async fn own_sources(
     home: &Path,
     home_entry: &Entry,
 ) -> Result<Vec<Blob>, RepoError> {
-    let mut own = Vec::new();
+    let mut visible = Vec::new();
     for source in &manifest.paths {
         let path = PathBuf::from(paths::os(source));
         if home.starts_with(&path) {
@@ -188,19 +188,19 @@ async fn own_sources(
         if let Ok(below) = path.strip_prefix(home)
             && is_visible(view, filter, home_entry.clone(), below).await?
         {
-            own.push(source.clone());
+            visible.push(source.clone());
         }
     }
-    Ok(own)
+    Ok(visible)
 }
 
 /// Whether the filter admits each entry of a path below `entry`.
 async fn is_visible(view: &View, mut filter: Filter, mut entry: Entry, below: &Path) -> Result<bool, RepoError> {
     for name in below.iter() {
         let What::Directory { content } = entry.what else { return Ok(false) };
-        let found = view.trees.find(content, &[paths::blob(name)]).await?;
-        let Some(next) = found.filter(|next| filter.admits(next)) else { return Ok(false) };
-        entry = next;
+        let child = view.trees.find(content, &[paths::blob(name)]).await?;
+        let Some(next_entry) = child.filter(|next_entry| filter.admits(next_entry)) else { return Ok(false) };
+        entry = next_entry;
         filter = filter.below();
     }
     Ok(true)

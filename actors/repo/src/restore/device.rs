@@ -79,7 +79,11 @@ impl DeviceRestore {
             return Err(refusal(&format!(", because it is too small: it has {size} bytes, and the image has {len}")));
         }
 
-        let is_torn = snapshot.manifest.problems.iter().any(|it| it.is_torn() && Path::new(it.path.as_str()) == path);
+        let is_torn = snapshot
+            .manifest
+            .problems
+            .iter()
+            .any(|problem| problem.is_torn() && Path::new(problem.path.as_str()) == path);
         let outcome = RestoreOutcome {
             files: 1,
             bytes: len,
@@ -106,7 +110,7 @@ impl DeviceRestore {
     #[env::boxed]
     pub async fn run(self, progress: &Progress, cancel: &CancellationToken) -> Result<RestoreOutcome, RepoError> {
         let Self { context, mut image, mut device, target, outcome } = self;
-        let failed =
+        let write_error =
             |error: io::Error| RepoError::invalid(format!("cannot write to {}", target.display())).because(error);
 
         for offset in (0..image.size()).step_by(WRITE_BYTES) {
@@ -114,10 +118,10 @@ impl DeviceRestore {
             let bytes = reading.await.ok_or_else(RepoError::cancelled)??;
             progress.bytes.add(bytes.len() as u64);
             let write = move || device.write_at(offset, &bytes).map(|()| device);
-            device = context.run(write).await.map_err(failed)?;
+            device = context.run(write).await.map_err(write_error)?;
         }
 
-        context.run(move || device.sync()).await.map_err(failed)?;
+        context.run(move || device.sync()).await.map_err(write_error)?;
         progress.files.add(1);
         Ok(outcome)
     }
@@ -126,12 +130,12 @@ impl DeviceRestore {
 /// Opens a block device for writing. Root refuses a path that another user could have swapped, unless
 /// `trusts_directories` is set.
 fn open_device(files: &dyn Files, path: &Path, trusts_directories: bool) -> io::Result<Box<dyn TargetDevice>> {
-    let way = toctou_guard::resolve_device(files, path)?;
-    let [name] = &way.missing[..] else { return Err(io::ErrorKind::NotFound.into()) };
-    if files.may_set_owner() && way.swap_risk != SwapRisk::Nobody && !trusts_directories {
+    let resolved_path = toctou_guard::resolve_device(files, path)?;
+    let [name] = &resolved_path.missing[..] else { return Err(io::ErrorKind::NotFound.into()) };
+    if files.may_set_owner() && resolved_path.swap_risk != SwapRisk::Nobody && !trusts_directories {
         let reason = "another user could have swapped it for a different device. Name it by its path in /dev or, if \
                       nobody else is working there, add --trust-directories";
         return Err(io::Error::new(io::ErrorKind::PermissionDenied, reason));
     }
-    way.directory.open_device(Name::new(name)?)
+    resolved_path.directory.open_device(Name::new(name)?)
 }

@@ -1,7 +1,7 @@
 //! The restore, which processes files in memory-bounded batches.
 //!
-//! While one wave is written, the chunks of the next ones are fetched, and later waves are planned by walking the
-//! snapshot and inspecting the target. A batch passes through `plan`, `survey` and `write`, and `pipeline` overlaps them.
+//! While one batch is written, the chunks of the next ones are fetched, and later batches are planned by walking the
+//! snapshot and inspecting the target. A batch passes through `plan`, `survey` and `write`, which `pipeline` overlaps.
 //!
 //! Invariant: nothing outside the target is written. Names in trees are always single path components, and a symbolic
 //! link in place of a directory is never followed.
@@ -28,7 +28,6 @@ use protocol::{
 };
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use self::plan::hard_links;
 use self::plan::{select, size_estimate};
 pub use self::{
     attributes::{accounts::ACCOUNTS, privileges::Left},
@@ -40,7 +39,11 @@ pub use self::{
         limitations::{Affected, Limitations},
         older::OlderEntries,
     },
-    plan::{select::Selection, size_estimate::restore_size},
+    plan::{
+        hard_links::{HardLinks, LinkRelation},
+        select::Selection,
+        size_estimate::restore_size,
+    },
     superseded::{Superseded, Withdrawal, withdraw},
     survey::{Continuation, journals::StaleJournal},
     target::data_dirs::DataDirGuard,
@@ -71,23 +74,23 @@ impl Overwrite {
     }
 
     /// Whether the existing entry is kept. An entry that a restore left unfinished never is.
-    fn keeps(self, found: &Metadata, wanted: &Attributes) -> bool {
+    fn keeps(self, existing: &Metadata, wanted: &Attributes) -> bool {
         if let Self::Continue(continuation) = self {
-            return continuation.keeps(found, wanted);
+            return continuation.keeps(existing, wanted);
         }
-        let is_up_to_date = found.mtime >= wanted.mtime;
-        !is_begun(found) && (self == Self::Never || self == Self::IfNewer && is_up_to_date)
+        let is_up_to_date = existing.mtime >= wanted.mtime;
+        !is_begun(existing) && (self == Self::Never || self == Self::IfNewer && is_up_to_date)
     }
 }
 
 const SETGID: u32 = 0o2000;
 
 /// Whether the entry's mode marks it as left unfinished by a restore.
-fn is_begun(found: &Metadata) -> bool {
-    match found.kind {
-        Kind::File => found.mode == UNFINISHED_FILE_MODE,
+fn is_begun(existing: &Metadata) -> bool {
+    match existing.kind {
+        Kind::File => existing.mode == UNFINISHED_FILE_MODE,
         // A new directory inherits the setgid bit from its parent.
-        Kind::Directory => found.mode & !SETGID == UNFINISHED_DIRECTORY_MODE,
+        Kind::Directory => existing.mode & !SETGID == UNFINISHED_DIRECTORY_MODE,
         _ => false,
     }
 }
@@ -164,50 +167,51 @@ pub struct RestoreJob {
     pub target: PathBuf,
     /// The options of a restore.
     pub options: RestoreOptions,
-    /// The most memory for data in flight. The job uses less on a small machine, and at least `limits::MEMORY_BYTES_MIN`.
+    /// The most memory for data in flight. The run uses less on a small machine, and at least
+    /// `limits::MEMORY_BYTES_MIN`.
     pub memory_bytes: usize,
     /// Objects read at the same time, or `None` to find the best number.
     pub downloads: Option<usize>,
-    /// Ends the job early.
+    /// Ends the run early.
     pub cancel: CancellationToken,
 }
 
-/// Runs a restore. Failures of single files are listed in the outcome; an error means that the job was aborted.
+/// Runs a restore. Failures of single files are listed in the outcome; an error means that the run was aborted.
 #[env::boxed]
-pub async fn restore(context: Context, job: RestoreJob, progress: Arc<Progress>) -> Result<RestoreOutcome, RepoError> {
-    restore_from(View::new(context, job.segments.clone()), job, progress).await
+pub async fn restore(context: Context, run: RestoreJob, progress: Arc<Progress>) -> Result<RestoreOutcome, RepoError> {
+    restore_from(View::new(context, run.segments.clone()), run, progress).await
 }
 
 /// Runs a restore as `restore` does. If it takes long, its total size is measured meanwhile and given to `progress`.
 #[env::boxed]
 pub async fn restore_with_total(
     context: Context,
-    job: RestoreJob,
+    run: RestoreJob,
     progress: Arc<Progress>,
 ) -> Result<RestoreOutcome, RepoError> {
-    let view = View::new(context, job.segments.clone());
-    let measuring = Box::pin(size_estimate::report(view.sibling(), job.clone(), progress.clone()));
+    let view = View::new(context, run.segments.clone());
+    let measuring = Box::pin(size_estimate::report(view.sibling(), run.clone(), progress.clone()));
     tokio::select! {
         biased;
-        result = restore_from(view, job, progress) => result,
+        result = restore_from(view, run, progress) => result,
         never = measuring => match never {},
     }
 }
 
-async fn restore_from(view: View, job: RestoreJob, progress: Arc<Progress>) -> Result<RestoreOutcome, RepoError> {
-    let cancel = job.cancel.clone();
+async fn restore_from(view: View, run: RestoreJob, progress: Arc<Progress>) -> Result<RestoreOutcome, RepoError> {
+    let cancel = run.cancel.clone();
     let ignores_case = view.context.files.system().ignores_case();
-    let chooser = select::Chooser::new(&job.options.selection, job.path.as_deref(), &job.target, ignores_case)?;
+    let selector = select::Chooser::new(&run.options.selection, run.path.as_deref(), &run.target, ignores_case)?;
     let mut outcome = tokio::select! {
         biased;
         () = cancel.cancelled() => Err(RepoError::cancelled()),
-        result = Box::pin(plan::run(view, job, chooser.clone(), progress.clone())) => result,
+        result = Box::pin(plan::run(view, run, selector.clone(), progress.clone())) => result,
     }?;
     outcome.problems.merge(outcome.limitations.problems.clone());
-    outcome.has_excluded = chooser.has_excluded();
+    outcome.has_excluded = selector.has_excluded();
     // A damaged directory may be the reason why a pattern matched nothing.
     if outcome.problems.count == 0 || !outcome.is_empty() {
-        chooser.conclude(&progress)?;
+        selector.conclude(&progress)?;
     }
     Ok(outcome)
 }

@@ -1,8 +1,8 @@
 //! Overlaps the stages of a restore: planning, downloading, decrypting and writing.
 //!
-//! Waves are collected into plans, whose chunks are downloaded by pack. One plan is made while another is written.
+//! Batches are collected into plans, whose chunks are downloaded by pack. One plan is made while another is written.
 //!
-//! Invariant: waves are written in the order of the walk. At most [`batches_in_flight`] of them are being decrypted,
+//! Invariant: batches are written in the order of the walk. At most [`batches_in_flight`] of them are being decrypted,
 //! one waits and one is written, which bounds the plaintext in memory.
 
 use std::sync::Arc;
@@ -24,9 +24,9 @@ use crate::{
     view::downloads::{Delivery, Downloads, PLAN_BYTES_MAX, batches_in_flight},
 };
 
-/// The job's memory divided by that of one plan.
+/// The run's memory divided by that of one plan.
 const PLANS_IN_BUDGET: usize = 8;
-/// The memory that a plan takes for each wave, entry and piece, apart from names, attributes and inline content.
+/// The memory that a plan takes for each batch, entry and piece, apart from names, attributes and inline content.
 const ITEM_BYTES: usize = 400;
 
 type Plan = Vec<(Wave, Delivery)>;
@@ -41,102 +41,107 @@ pub struct Pipeline {
 }
 
 impl Pipeline {
-    /// Writes all waves. The caller finishes the target.
-    pub async fn run(self, planner: Box<Planner>, target: Target) -> Result<(Target, Flusher), RepoError> {
+    /// Writes all batches. The caller finishes the target.
+    pub async fn run(self, planner: Box<Planner>, writer: Target) -> Result<(Target, Flusher), RepoError> {
         let (sender, receiver) = mpsc::channel(1);
         let planning = Box::pin(self.plan_all(planner, sender));
-        let writing = Box::pin(self.write_all(receiver, target));
+        let writing = Box::pin(self.write_all(receiver, writer));
         try_join(writing, planning).await.map(|(written, ())| written)
     }
 
     async fn plan_all(&self, mut planner: Box<Planner>, plans: mpsc::Sender<Plan>) -> Result<(), RepoError> {
         while let Ok(slot) = plans.reserve().await {
-            let waves = self.collect_waves(&mut planner).await?;
-            if waves.is_empty() {
+            let batches = self.collect_waves(&mut planner).await?;
+            if batches.is_empty() {
                 break;
             }
-            let chunks: Vec<_> = waves.iter().map(Wave::needed_chunks).collect();
+            let chunks: Vec<_> = batches.iter().map(Wave::needed_chunks).collect();
             let deliveries = self.downloads.plan(&chunks).await?;
-            slot.send(waves.into_iter().zip(deliveries).collect());
+            slot.send(batches.into_iter().zip(deliveries).collect());
         }
         Ok(())
     }
 
-    /// Collects the waves of one plan.
+    /// Collects the batches of one plan.
     async fn collect_waves(&self, planner: &mut Planner) -> Result<Vec<Wave>, RepoError> {
         let memory_max = probe::limit(Limit::PlanItems, self.memory_bytes / PLANS_IN_BUDGET / ITEM_BYTES) * ITEM_BYTES;
-        let mut waves = Vec::new();
+        let mut batches = Vec::new();
         let mut memory = 0;
         let mut content_bytes = 0;
         while memory < memory_max && content_bytes < PLAN_BYTES_MAX as u64 {
-            let Some(wave) = planner.next().await? else { break };
-            memory += memory_of(&wave);
-            content_bytes += wave.pieces().filter(|at| !at.is_hole()).map(|at| at.piece.len()).sum::<u64>();
+            let Some(batch) = planner.next().await? else { break };
+            memory += memory_of(&batch);
+            content_bytes += batch
+                .pieces()
+                .filter(|file_piece| !file_piece.is_hole())
+                .map(|file_piece| file_piece.piece.len())
+                .sum::<u64>();
 
-            // A wave that downloads nothing gains nothing by waiting for others.
-            let is_ready = waves.is_empty() && wave.needed_chunks().is_empty();
-            waves.push(wave);
+            // A batch that downloads nothing gains nothing by waiting for others.
+            let is_ready = batches.is_empty() && batch.needed_chunks().is_empty();
+            batches.push(batch);
             if is_ready {
                 break;
             }
         }
         self.downloads.make_space_for(content_bytes).await;
-        Ok(waves)
+        Ok(batches)
     }
 
     async fn write_all(
         &self,
         mut plans: mpsc::Receiver<Plan>,
-        mut target: Target,
+        mut writer: Target,
     ) -> Result<(Target, Flusher), RepoError> {
         let planned = stream::poll_fn(|context| plans.poll_recv(context)).flat_map(stream::iter);
-        let admitted = planned.then(|(wave, delivery)| async { (self.admit(wave).await, delivery) });
+        let admitted = planned.then(|(batch, delivery)| async { (self.admit(batch).await, delivery) });
         let mut loads = admitted
-            .map(|(wave, delivery)| self.load(wave, delivery))
+            .map(|(batch, delivery)| self.load(batch, delivery))
             .buffered(batches_in_flight(&self.context))
             .boxed();
 
         let mut flusher = Flusher::default();
-        let mut next = loads.try_next().await?;
-        while let Some(loaded) = next.take() {
+        let mut next_loaded = loads.try_next().await?;
+        while let Some(loaded) = next_loaded.take() {
             let has_files = !loaded.wave.parts.is_empty();
-            let writing = write::write(&self.context, target, loaded, &self.progress);
+            let writing = write::write(&self.context, writer, loaded, &self.progress);
             // The next batches are fetched while this one is written.
-            (target, next) = try_join(writing, loads.try_next()).await?;
+            (writer, next_loaded) = try_join(writing, loads.try_next()).await?;
             if has_files {
-                flusher.wave_written(&self.context, &target.disks);
+                flusher.wave_written(&self.context, &writer.disks);
             }
         }
-        Ok((target, flusher))
+        Ok((writer, flusher))
     }
 
-    /// Removes the files for which the target has turned out to have no space since the wave was planned.
-    async fn admit(&self, mut wave: Wave) -> Wave {
-        self.write_failures.drop_given_up(&mut wave);
+    /// Removes the files for which the target has turned out to have no space since the batch was planned.
+    async fn admit(&self, mut batch: Wave) -> Wave {
+        self.write_failures.drop_given_up(&mut batch);
         if !self.write_failures.has_refusals() {
-            return wave;
+            return batch;
         }
         let write_failures = self.write_failures.clone();
         let leave_out = move || {
-            write_failures.leave_out(&mut wave);
-            wave
+            write_failures.leave_out(&mut batch);
+            batch
         };
         self.context.run(leave_out).await
     }
 
-    async fn load(&self, wave: Wave, delivery: Delivery) -> Result<Loaded, RepoError> {
-        let fetched = self.downloads.load(delivery, &wave.needed_chunks()).await?;
-        Ok(Loaded { wave, fetched })
+    async fn load(&self, batch: Wave, delivery: Delivery) -> Result<Loaded, RepoError> {
+        let fetched = self.downloads.load(delivery, &batch.needed_chunks()).await?;
+        Ok(Loaded { wave: batch, fetched })
     }
 }
 
-/// Estimates the memory that a wave takes while it waits in a plan.
-fn memory_of(wave: &Wave) -> usize {
-    let parts = wave.parts.iter().map(|planned| weight(&planned.destination.path, &planned.part.attributes));
-    let steps = wave.after.iter().map(|step| match step {
+/// Estimates the memory that a batch takes while it waits in a plan.
+fn memory_of(batch: &Wave) -> usize {
+    let parts = batch.parts.iter().map(|planned| weight(&planned.destination.path, &planned.part.attributes));
+    let steps = batch.after.iter().map(|step| match step {
         After::HardLink(destination, link) => weight(&destination.path, &link.attributes),
         After::Leave(_, path, attributes) => weight(path, attributes),
     });
-    let pieces = wave.pieces().map(|at| if let Piece::Bytes(inline) = &at.piece { inline.0.len() } else { 0 });
+    let pieces =
+        batch.pieces().map(|file_piece| if let Piece::Bytes(inline) = &file_piece.piece { inline.0.len() } else { 0 });
     ITEM_BYTES + parts.chain(steps).chain(pieces).map(|bytes| ITEM_BYTES + bytes).sum::<usize>()
 }

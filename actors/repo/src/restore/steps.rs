@@ -1,5 +1,5 @@
-//! The data passed between the stages of a restore: the steps that the walk produces, and the waves of files built from
-//! them.
+//! The data passed between the stages of a restore: the steps that the walk produces, and the batches of files built
+//! from them.
 
 use std::sync::Arc;
 
@@ -39,7 +39,7 @@ pub struct HardLink {
     pub len: u64,
 }
 
-/// A file, or the part of it that is in this wave.
+/// A file, or the part of it that is in this batch.
 pub struct Part {
     /// Set if later entries will be hard links to this file.
     pub first_name: Option<Arc<First>>,
@@ -50,7 +50,7 @@ pub struct Part {
     pub len: u64,
     /// Whether it is the image of a block device, whose zeros become holes.
     pub is_image: bool,
-    /// Its pieces in this wave.
+    /// Its pieces in this batch.
     pub pieces: Vec<PieceAt>,
     /// Whether this is its first part.
     pub first: bool,
@@ -69,7 +69,7 @@ pub struct PlannedPart {
     pub part: Part,
 }
 
-/// A step that runs after the files of a wave are written.
+/// A step that runs after the files of a batch are written.
 pub enum After {
     /// Create a hard link to an earlier entry.
     HardLink(Destination, HardLink),
@@ -106,24 +106,24 @@ pub enum TargetState {
     Amend(Box<Metadata>),
 }
 
-/// The output of the walk for one wave.
+/// The output of the walk for one batch.
 #[derive(Default)]
 pub struct Walked {
     pub steps: Vec<Step>,
     /// The problems and skipped attributes that the walk found.
     pub outcome: RestoreOutcome,
-    /// Whether this is the last wave.
+    /// Whether this is the last batch.
     pub last: bool,
 }
 
 /// A batch of files that are fetched and written together.
 #[derive(Default)]
 pub struct Wave {
-    /// Only the first part can continue a file from the previous wave, and only the last can be unfinished.
+    /// Only the first part can continue a file from the previous batch, and only the last can be unfinished.
     pub parts: Vec<PlannedPart>,
     /// Hard links and directory attributes, applied after the parts are written.
     pub after: Vec<After>,
-    /// The wave's totals so far.
+    /// The batch's totals so far.
     pub outcome: RestoreOutcome,
 }
 
@@ -134,15 +134,15 @@ impl Wave {
 
     /// The chunks that the target does not have.
     pub fn needed_chunks(&self) -> Vec<ChunkRef> {
-        let chunk = |at: &PieceAt| match at.piece {
-            Piece::Chunk(reference) if !at.same && !at.is_resumed => Some(reference),
+        let chunk = |file_piece: &PieceAt| match file_piece.piece {
+            Piece::Chunk(reference) if !file_piece.same && !file_piece.is_resumed => Some(reference),
             _ => None,
         };
         self.pieces().filter_map(chunk).collect()
     }
 }
 
-/// A wave whose chunks were fetched.
+/// A batch whose chunks were fetched.
 pub struct Loaded {
     pub wave: Wave,
     pub fetched: Fetched,

@@ -48,8 +48,9 @@ pub struct Withdrawal {
 }
 
 impl Superseded {
-    /// The older side of a change, which was restored to `restored` below the target. A directory that stays is `None`.
-    pub fn of(change: &Change<'_>, restored: &Path) -> Option<Self> {
+    /// The older side of a change, which was restored to `restored_path` below the target. A directory that stays is
+    /// `None`.
+    pub fn of(change: &Change<'_>, restored_path: &Path) -> Option<Self> {
         let before = change.before?;
         let kind = kind_of(&before.what)?;
         let stays_directory = change.after.map(|after| matches!(after.what, What::Directory { .. }));
@@ -58,7 +59,7 @@ impl Superseded {
         }
         Some(Self {
             path: change.path.into(),
-            restored: restored.into(),
+            restored: restored_path.into(),
             kind,
             len: if let What::File { len, .. } = before.what { len } else { 0 },
             mtime: before.attributes.mtime,
@@ -67,19 +68,19 @@ impl Superseded {
     }
 
     /// Whether an existing entry is this version. A power failure may have cut it.
-    fn is(&self, found: &Metadata) -> bool {
-        match found.kind {
+    fn is(&self, existing: &Metadata) -> bool {
+        match existing.kind {
             kind if kind != self.kind => false,
             Kind::Directory => true,
-            Kind::File if found.len > self.len => false,
-            _ => is_same_time(found.mtime, self.mtime),
+            Kind::File if existing.len > self.len => false,
+            _ => is_same_time(existing.mtime, self.mtime),
         }
     }
 }
 
 /// Removes the entries that have no newer version, and returns those that have one. `entries` are in path order, and
-/// `continued` is the policy of a restore that continues the earlier run. Blocks.
-pub fn withdraw(files: &dyn Files, target: &Path, continued: Overwrite, entries: Vec<Superseded>) -> Withdrawal {
+/// `overwrite` is the policy of a restore that continues the earlier run. Blocks.
+pub fn withdraw(files: &dyn Files, target: &Path, overwrite: Overwrite, entries: Vec<Superseded>) -> Withdrawal {
     let mut withdrawal = Withdrawal::default();
     // The restore reports a target that cannot be opened.
     let Ok(root) = files.directory(target) else { return withdrawal };
@@ -87,7 +88,7 @@ pub fn withdraw(files: &dyn Files, target: &Path, continued: Overwrite, entries:
     // In reverse order, the contents of a directory are removed before it.
     for entry in entries.into_iter().rev() {
         let Ok((parent, name)) = destination::parent_below(root.clone(), &entry.restored) else { continue };
-        if !parent.stat(name).is_ok_and(|found| entry.is(&found) && continued.may_have_made(&found)) {
+        if !parent.stat(name).is_ok_and(|existing| entry.is(&existing) && overwrite.may_have_made(&existing)) {
             continue;
         }
         if in_use.iter().any(|database| entry.restored == *database || journals(database).contains(&entry.restored)) {
@@ -113,12 +114,15 @@ pub fn withdraw(files: &dyn Files, target: &Path, continued: Overwrite, entries:
 /// The files beside which a program has written a journal. Their edits may be there, although they look untouched.
 fn databases_in_use(root: &Arc<dyn Directory>, entries: &[Superseded]) -> Vec<PathBuf> {
     let by_path: BTreeMap<&Path, &Superseded> = entries.iter().map(|entry| (&*entry.restored, entry)).collect();
-    let is_written = |journal: &PathBuf| {
-        let found = destination::stat_below(root.clone(), journal);
-        found.is_ok_and(|found| by_path.get(&**journal).is_none_or(|restored| !restored.is(&found)))
+    let was_written_by_program = |journal: &PathBuf| {
+        let existing = destination::stat_below(root.clone(), journal);
+        existing.is_ok_and(|existing| by_path.get(&**journal).is_none_or(|restored| !restored.is(&existing)))
     };
     let files = entries.iter().filter(|entry| entry.kind == Kind::File);
-    files.filter(|file| journals(&file.restored).iter().any(is_written)).map(|file| file.restored.clone()).collect()
+    files
+        .filter(|file| journals(&file.restored).iter().any(was_written_by_program))
+        .map(|file| file.restored.clone())
+        .collect()
 }
 
 fn remove(parent: &Arc<dyn Directory>, name: Name<'_>) -> io::Result<()> {

@@ -59,8 +59,8 @@ impl EntrySwapRisk {
     }
 
     /// The risk for an existing entry.
-    pub fn of(self, found: &Metadata) -> SwapRisk {
-        if self.sticky { self.all.and(found.uid) } else { self.all }
+    pub fn of(self, existing: &Metadata) -> SwapRisk {
+        if self.sticky { self.all.and(existing.uid) } else { self.all }
     }
 }
 
@@ -75,121 +75,128 @@ impl SwapRisk {
         }
     }
 
-    /// The risk inside the directory `held`, whose own risk is `self`. Call it before `close` restricts the directory.
-    pub fn within(self, held: &dyn Directory, found: &Metadata) -> EntrySwapRisk {
+    /// The risk inside `directory`, whose own risk is `self`. Call it before `restrict_until_finished` restricts the
+    /// directory.
+    pub fn within(self, directory: &dyn Directory, existing: &Metadata) -> EntrySwapRisk {
         const STICKY: u32 = 0o1000;
         // In a shared directory, others can swap every entry, unless the sticky bit restricts them to their own.
-        match (found.is_shared(|| held.xattrs()), found.mode & STICKY != 0) {
+        match (existing.is_shared(|| directory.xattrs()), existing.mode & STICKY != 0) {
             (true, false) => EntrySwapRisk::SEVERAL,
-            (sticky, _) => EntrySwapRisk { all: self.and(found.uid), sticky },
+            (sticky, _) => EntrySwapRisk { all: self.and(existing.uid), sticky },
         }
     }
 
-    /// Returns the attributes that a directory keeps because `stays` is set or it may have been swapped, or `None` if
-    /// it gets `wanted`. Fails if keeping them would expose the restored files to other users.
+    /// Returns the attributes that a directory keeps because `must_stay` is set or it may have been swapped, or
+    /// `None` if it gets `wanted`. Fails if keeping them would expose the restored files to other users.
     pub fn keep(
         self,
-        held: &dyn Directory,
+        directory: &dyn Directory,
         rights: &Rights,
         wanted: &Attributes,
         path: &Path,
-        stays: bool,
+        must_stay: bool,
     ) -> io::Result<Option<Kept>> {
-        let found = held.metadata()?;
-        let kept = |problem| Ok(Some(Kept { attributes: attributes(held, &found, rights)?, problem }));
+        let existing = directory.metadata()?;
+        let keep_current = |problem| Ok(Some(Kept { attributes: attributes(directory, &existing, rights)?, problem }));
         let is_guarded = rights.all && !rights.trusts_directories && self != Self::Nobody;
         let owner = match wanted.owner {
             Some((owner, _)) if is_guarded => owner,
-            _ => return if stays { kept(None) } else { Ok(None) },
+            _ => return if must_stay { keep_current(None) } else { Ok(None) },
         };
 
-        let only_owner_can_swap = self == Self::One(found.uid) && owner == found.uid;
+        let only_owner_can_swap = self == Self::One(existing.uid) && owner == existing.uid;
         // Its owner could forge the marker, so it counts only on a directory of this process.
-        let is_own_unfinished = super::is_begun(&found) && found.uid == rights.own.0;
+        let is_own_unfinished = super::is_begun(&existing) && existing.uid == rights.own.0;
         let is_swap_harmless = only_owner_can_swap
-            || has_access_of(held, rights, &found, wanted)?
-            || is_own_unfinished && is_begun_at(held, path)?;
+            || has_access_of(directory, rights, &existing, wanted)?
+            || is_own_unfinished && is_begun_at(directory, path)?;
         if is_swap_harmless {
-            return if stays { kept(None) } else { Ok(None) };
+            return if must_stay { keep_current(None) } else { Ok(None) };
         }
 
         // A different owner is always refused. Wider permissions are accepted if the directory is to stay as it is.
-        if owner != found.uid {
+        if owner != existing.uid {
             let reason = format!(
                 "it belongs to user {}, but to user {owner} in the snapshot, and another user could have swapped it \
                  for a different directory. If nobody else is working there, restore again with --trust-directories",
-                found.uid
+                existing.uid
             );
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, reason));
         }
-        let is_more_permissive = found.mode & !wanted.mode & 0o077 != 0;
-        if !stays && is_more_permissive {
+        let is_more_permissive = existing.mode & !wanted.mode & 0o077 != 0;
+        if !must_stay && is_more_permissive {
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, OPEN));
         }
-        kept((!stays).then_some(RENAMED))
+        keep_current((!must_stay).then_some(RENAMED))
     }
 }
 
 /// Whether a directory has the `wanted` attributes, except for its mtime, which follows its entries.
-pub fn has_access_of(held: &dyn Directory, rights: &Rights, found: &Metadata, wanted: &Attributes) -> io::Result<bool> {
-    destination::has_attributes(held, rights, &Metadata { mtime: wanted.mtime, ..found.clone() }, wanted)
+pub fn has_access_of(
+    directory: &dyn Directory,
+    rights: &Rights,
+    existing: &Metadata,
+    wanted: &Attributes,
+) -> io::Result<bool> {
+    destination::has_attributes(directory, rights, &Metadata { mtime: wanted.mtime, ..existing.clone() }, wanted)
 }
 
 /// As root, sets the attributes of an empty directory before it is filled. Errors are reported when the attributes are
 /// set again at the end.
-pub fn set_attributes_early(held: &dyn Directory, rights: &Rights, wanted: &Attributes) {
+pub fn set_attributes_early(directory: &dyn Directory, rights: &Rights, wanted: &Attributes) {
     if rights.all
-        && let Ok(found) = held.metadata()
+        && let Ok(existing) = directory.metadata()
     {
-        let _ = destination::adjust(held, rights, &found, &Attributes { mtime: found.mtime, ..wanted.clone() });
+        let _ =
+            destination::adjust(directory, rights, &existing, &Attributes { mtime: existing.mtime, ..wanted.clone() });
     }
 }
 
 /// Removes group and other permissions that `wanted` lacks, before the directory is filled, and marks it as unfinished.
 /// Additional permissions and a new owner are set only at the end, because that owner could otherwise swap root's
 /// directories for their own during the restore.
-pub fn close(held: &dyn Directory, rights: &Rights, wanted: &Attributes, path: &Path) {
-    let Ok(found) = held.metadata() else { return };
+pub fn close(directory: &dyn Directory, rights: &Rights, wanted: &Attributes, path: &Path) {
+    let Ok(existing) = directory.metadata() else { return };
     if !rights.all {
         return;
     }
     let Some((uid, gid)) = wanted.owner else { return };
-    if has_access_of(held, rights, &found, wanted).unwrap_or(false) {
+    if has_access_of(directory, rights, &existing, wanted).unwrap_or(false) {
         return;
     }
 
-    let Ok(mut current) = attributes(held, &found, rights) else { return };
-    let owner = if found.uid == uid { uid } else { rights.own.0 };
-    let mut mode = found.mode & (wanted.mode | !0o077);
-    if found.gid != gid || access_list(&current.xattrs) != access_list(&wanted.xattrs) {
+    let Ok(mut current) = attributes(directory, &existing, rights) else { return };
+    let owner = if existing.uid == uid { uid } else { rights.own.0 };
+    let mut mode = existing.mode & (wanted.mode | !0o077);
+    if existing.gid != gid || access_list(&current.xattrs) != access_list(&wanted.xattrs) {
         // The group bits apply to a different group, or are the mask of a different ACL.
         mode &= !0o070;
     }
     current.xattrs.retain(|xattr| xattr.name.0 != BEGUN_AT);
     current.xattrs.push(begun_at(path));
-    let _ = held.set_attributes(&Attributes { mode, owner: Some((owner, found.gid)), ..current });
+    let _ = directory.set_attributes(&Attributes { mode, owner: Some((owner, existing.gid)), ..current });
 }
 
 /// Whether the overwrite policy keeps a directory's attributes. It never does if a restore left it unfinished.
 pub fn keeps_attributes(
     overwrite: Overwrite,
-    held: &dyn Directory,
+    directory: &dyn Directory,
     rights: &Rights,
-    (found, wanted): (&Metadata, &Attributes),
+    (existing, wanted): (&Metadata, &Attributes),
     path: &Path,
 ) -> bool {
-    overwrite.keeps(found, wanted) && !(rights.all && is_begun_at(held, path).unwrap_or(false))
+    overwrite.keeps(existing, wanted) && !(rights.all && is_begun_at(directory, path).unwrap_or(false))
 }
 
 /// Warns if a directory that was private in the snapshot keeps permissions that let others in. Files often rely on their
 /// directory for that protection.
-pub fn warn_if_exposed(found: &Metadata, wanted: &Attributes, path: &Path) {
+pub fn warn_if_exposed(existing: &Metadata, wanted: &Attributes, path: &Path) {
     const OTHERS_ENTER: u32 = 0o001;
-    if found.mode & !wanted.mode & OTHERS_ENTER != 0 {
+    if existing.mode & !wanted.mode & OTHERS_ENTER != 0 {
         tracing::warn!(
             "{} keeps its permissions, {:o}, but had {:o} in the snapshot: other users may be able to read the restored files",
             path.display(),
-            found.mode & 0o7777,
+            existing.mode & 0o7777,
             wanted.mode & 0o7777
         );
     }
@@ -206,28 +213,28 @@ impl Kept {
     /// The attributes of an existing directory that only leads to the selected entries. `None` if a restore has left it
     /// unfinished, so that it gets those of the snapshot.
     pub fn on_the_way(
-        held: &dyn Directory,
+        directory: &dyn Directory,
         rights: &Rights,
-        found: &Metadata,
+        existing: &Metadata,
         path: &Path,
     ) -> io::Result<Option<Self>> {
-        if super::is_begun(found) || rights.all && is_begun_at(held, path).unwrap_or(false) {
+        if super::is_begun(existing) || rights.all && is_begun_at(directory, path).unwrap_or(false) {
             return Ok(None);
         }
-        Ok(Some(Self { attributes: attributes(held, found, rights)?, problem: None }))
+        Ok(Some(Self { attributes: attributes(directory, existing, rights)?, problem: None }))
     }
 }
 
 /// Reads the current attributes of a directory.
-pub fn attributes(held: &dyn Directory, found: &Metadata, rights: &Rights) -> io::Result<Attributes> {
-    let owner = rights.all.then_some((found.uid, found.gid));
+pub fn attributes(directory: &dyn Directory, existing: &Metadata, rights: &Rights) -> io::Result<Attributes> {
+    let owner = rights.all.then_some((existing.uid, existing.gid));
     Ok(Attributes {
-        kind: found.kind,
-        mode: found.mode,
+        kind: existing.kind,
+        mode: existing.mode,
         owner,
         group: None,
-        mtime: found.mtime,
-        xattrs: held.xattrs()?,
+        mtime: existing.mtime,
+        xattrs: directory.xattrs()?,
         flags: 0,
     })
 }
@@ -246,11 +253,11 @@ fn begun_at(path: &Path) -> Xattr {
 }
 
 /// Marks a new directory as unfinished at `path`.
-pub fn begin_at(made: &dyn Directory, path: &Path) {
+pub fn begin_at(directory: &dyn Directory, path: &Path) {
     let mtime = FileTime { secs: 0, nanos: 0 };
     let xattrs = vec![begun_at(path)];
     // Without the marker, the next restore refuses to change the directory's owner.
-    let _ = made.set_attributes(&Attributes {
+    let _ = directory.set_attributes(&Attributes {
         kind: Kind::Directory,
         mode: UNFINISHED_DIRECTORY_MODE,
         owner: None,
@@ -262,14 +269,14 @@ pub fn begin_at(made: &dyn Directory, path: &Path) {
 }
 
 /// Whether the directory's mode or marker shows that a restore left it unfinished.
-pub fn is_begun(held: &dyn Directory, found: &Metadata, path: &Path) -> bool {
-    super::is_begun(found) || is_begun_at(held, path).unwrap_or(false)
+pub fn is_begun(directory: &dyn Directory, existing: &Metadata, path: &Path) -> bool {
+    super::is_begun(existing) || is_begun_at(directory, path).unwrap_or(false)
 }
 
-/// Whether the directory has the `BEGUN_AT` marker for this path.
-fn is_begun_at(found: &dyn Directory, path: &Path) -> io::Result<bool> {
-    let at = mark(path);
-    Ok(found.xattrs()?.iter().any(|xattr| xattr.name.0 == BEGUN_AT && xattr.value.0 == at.as_bytes()))
+/// Whether the directory has the `UNFINISHED_XATTR` marker for this path.
+fn is_begun_at(directory: &dyn Directory, path: &Path) -> io::Result<bool> {
+    let expected_hash = mark(path);
+    Ok(directory.xattrs()?.iter().any(|xattr| xattr.name.0 == BEGUN_AT && xattr.value.0 == expected_hash.as_bytes()))
 }
 
 /// A path, resolved as far as it exists.
@@ -289,28 +296,28 @@ pub fn resolve(files: &dyn Files, path: &Path) -> io::Result<Way> {
     resolve_up_to(files, path, None)
 }
 
-/// Like [`resolve`], for the path of a block device. The device's name is then the only one in `missing`, and
+/// Like [`resolve`], for the path of a block device. The device's name is then the only one in `missing_names`, and
 /// `swap_risk` is its own.
 pub fn resolve_device(files: &dyn Files, path: &Path) -> io::Result<Way> {
     resolve_up_to(files, path, Some(Kind::BlockDevice))
 }
 
-/// Resolves a path, except for a last component of the kind `last`.
-fn resolve_up_to(files: &dyn Files, path: &Path, last: Option<Kind>) -> io::Result<Way> {
+/// Resolves a path, except for a last component of the kind `last_kind`.
+fn resolve_up_to(files: &dyn Files, path: &Path, last_kind: Option<Kind>) -> io::Result<Way> {
     let mut stack: Vec<(Arc<dyn Directory>, SwapRisk, EntrySwapRisk)> = Vec::new();
     let mut names = split(path);
-    let mut links = 0;
+    let mut links_followed = 0;
     let mut resolved = PathBuf::new();
     loop {
-        let Some((directory, swap_risk, within)) = stack.last().cloned() else {
+        let Some((directory, swap_risk, entry_swap_risk)) = stack.last().cloned() else {
             let root = files.directory("/".as_ref())?;
-            let within = SwapRisk::Nobody.within(&*root, &root.metadata()?);
-            stack.push((root, SwapRisk::Nobody, within));
+            let entry_swap_risk = SwapRisk::Nobody.within(&*root, &root.metadata()?);
+            stack.push((root, SwapRisk::Nobody, entry_swap_risk));
             continue;
         };
 
         let Some(name) = names.pop_front() else {
-            return Ok(Way { directory, within, swap_risk, missing: Vec::new() });
+            return Ok(Way { directory, within: entry_swap_risk, swap_risk, missing: Vec::new() });
         };
         match name.as_bytes() {
             b"/" => {
@@ -326,27 +333,32 @@ fn resolve_up_to(files: &dyn Files, path: &Path, last: Option<Kind>) -> io::Resu
             _ => {}
         }
 
-        let found = match directory.stat(Name::new(&name)?) {
+        let metadata = match directory.stat(Name::new(&name)?) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 names.push_front(name);
-                return Ok(Way { directory, within, swap_risk, missing: names.into() });
+                return Ok(Way { directory, within: entry_swap_risk, swap_risk, missing: names.into() });
             }
-            found => found?,
+            metadata => metadata?,
         };
-        if names.is_empty() && last == Some(found.kind) {
-            return Ok(Way { directory, within, swap_risk: within.of(&found), missing: vec![name] });
+        if names.is_empty() && last_kind == Some(metadata.kind) {
+            return Ok(Way {
+                directory,
+                within: entry_swap_risk,
+                swap_risk: entry_swap_risk.of(&metadata),
+                missing: vec![name],
+            });
         }
-        if found.kind != Kind::Symlink {
-            let next = directory.directory(Name::new(&name)?)?;
-            let found = next.metadata()?;
-            let swap_risk = within.of(&found);
-            let within = swap_risk.within(&*next, &found);
-            stack.push((next, swap_risk, within));
+        if metadata.kind != Kind::Symlink {
+            let child = directory.directory(Name::new(&name)?)?;
+            let metadata = child.metadata()?;
+            let swap_risk = entry_swap_risk.of(&metadata);
+            let entry_swap_risk = swap_risk.within(&*child, &metadata);
+            stack.push((child, swap_risk, entry_swap_risk));
             resolved.push(name);
             continue;
         }
 
-        let is_trusted_link = found.uid == 0 && !within.sticky && within.all == SwapRisk::Nobody;
+        let is_trusted_link = metadata.uid == 0 && !entry_swap_risk.sticky && entry_swap_risk.all == SwapRisk::Nobody;
         if !is_trusted_link {
             let reason = format!(
                 "{} is a symbolic link that a user other than root could have created: restore to the link's target \
@@ -355,8 +367,8 @@ fn resolve_up_to(files: &dyn Files, path: &Path, last: Option<Kind>) -> io::Resu
             );
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, reason));
         }
-        links += 1;
-        if links > LINKS_MAX {
+        links_followed += 1;
+        if links_followed > LINKS_MAX {
             return Err(io::Error::other("it has too many levels of symbolic links"));
         }
 

@@ -31,22 +31,22 @@ pub(super) async fn is_replacement(
         return Ok(false);
     }
 
-    let mut waiting = vec![(original.manifest.root.clone(), candidate.manifest.root.clone(), removal.names()?)];
-    while let Some((before, after, paths)) = waiting.pop() {
-        let Some(mut sides) = contents(before, after, &paths) else { return Ok(false) };
+    let mut pending = vec![(original.manifest.root.clone(), candidate.manifest.root.clone(), removal.names()?)];
+    while let Some((before, after, removed_paths)) = pending.pop() {
+        let Some(mut directory_pair) = contents(before, after, &removed_paths) else { return Ok(false) };
         // Identical nodes are skipped, so a name that is never met is still in the candidate.
-        let mut unmet: BTreeSet<Blob> = paths.iter().map(|path| path[0].clone()).collect();
-        while let Some(Pair { before, after }) = sides.next(trees).await? {
+        let mut unseen_names: BTreeSet<Blob> = removed_paths.iter().map(|path| path[0].clone()).collect();
+        while let Some(Pair { before, after }) = directory_pair.next(trees).await? {
             let Some(before) = before else { return Ok(false) };
-            unmet.remove(&before.name);
-            match (Effect::of(&before.name, &paths), after) {
+            unseen_names.remove(&before.name);
+            match (Effect::of(&before.name, &removed_paths), after) {
                 (Effect::Removed, None) => {}
                 (Effect::Kept, Some(after)) if before == after => {}
-                (Effect::Edited(below), Some(after)) => waiting.push((before, after, below)),
+                (Effect::Edited(removed_below), Some(after)) => pending.push((before, after, removed_below)),
                 _ => return Ok(false),
             }
         }
-        if !unmet.is_empty() {
+        if !unseen_names.is_empty() {
             return Ok(false);
         }
     }
@@ -72,12 +72,13 @@ fn has_same_facts(original: &Snapshot, removal: &Removal, candidate: &Snapshot) 
 
 /// Returns the entries of two versions of a directory for comparison. `None` if either is not a directory, or if their
 /// metadata differs by more than the record of the removed names.
-fn contents(mut before: Entry, mut after: Entry, paths: &Paths) -> Option<Sides> {
-    omit(&mut before, paths);
-    let (What::Directory { content: one }, What::Directory { content: other }) = (&mut before.what, &mut after.what)
+fn contents(mut before: Entry, mut after: Entry, removed_paths: &Paths) -> Option<Sides> {
+    omit(&mut before, removed_paths);
+    let (What::Directory { content: before_content }, What::Directory { content: after_content }) =
+        (&mut before.what, &mut after.what)
     else {
         return None;
     };
-    let sides = Sides::new(std::mem::take(one), std::mem::take(other));
-    (before == after).then_some(sides)
+    let directory_pair = Sides::new(std::mem::take(before_content), std::mem::take(after_content));
+    (before == after).then_some(directory_pair)
 }

@@ -39,22 +39,22 @@ struct Route {
 }
 
 /// Looks up absolute paths below the root directory of a snapshot.
-pub(super) async fn locate(trees: &TreeReader, root: &Entry, typed: &[PathBuf]) -> Result<Located, RepoError> {
-    let mut routes = Vec::new();
-    for path in typed {
-        routes.push(Route { typed: path.clone(), remaining_names: paths::components(path)?.into_iter() });
+pub(super) async fn locate(trees: &TreeReader, root: &Entry, typed_paths: &[PathBuf]) -> Result<Located, RepoError> {
+    let mut cursors = Vec::new();
+    for path in typed_paths {
+        cursors.push(Route { typed: path.clone(), remaining_names: paths::components(path)?.into_iter() });
     }
 
     let mut located = Located::default();
-    let mut waiting = vec![(PathBuf::from("/"), root.clone(), routes)];
-    while let Some((path, entry, routes)) = waiting.pop() {
-        let ignores_case = routes.iter().all(|route| is_windows(&route.typed));
+    let mut pending = vec![(PathBuf::from("/"), root.clone(), cursors)];
+    while let Some((path, entry, cursors)) = pending.pop() {
+        let ignores_case = cursors.iter().all(|cursor| is_windows(&cursor.typed));
         let mut by_name = BTreeMap::<Blob, Vec<Route>>::new();
-        for mut route in routes {
-            if let Some(name) = route.remaining_names.next() {
-                by_name.entry(name).or_default().push(route);
+        for mut cursor in cursors {
+            if let Some(name) = cursor.remaining_names.next() {
+                by_name.entry(name).or_default().push(cursor);
             } else {
-                located.found.push(route.typed);
+                located.found.push(cursor.typed);
                 located.entries.insert(path.clone(), entry.clone());
             }
         }
@@ -69,11 +69,11 @@ pub(super) async fn locate(trees: &TreeReader, root: &Entry, typed: &[PathBuf]) 
         }
 
         let omitted_digests = omitted_digests(&entry);
-        for (name, routes) in by_name {
+        for (name, cursors) in by_name {
             if let Some(child) = children.remove(&name) {
-                waiting.push((paths::join(&path, &child.name), child, routes));
+                pending.push((paths::join(&path, &child.name), child, cursors));
             } else if omitted_digests.contains(&Omissions::digest(&name.0)) {
-                located.omitted.extend(routes.into_iter().map(|route| route.typed));
+                located.omitted.extend(cursors.into_iter().map(|cursor| cursor.typed));
             }
         }
     }
@@ -86,24 +86,24 @@ async fn entries_named(
     directory: &Directory,
     names: &[Blob],
 ) -> Result<BTreeMap<Blob, Entry>, RepoError> {
-    let mut found = BTreeMap::new();
-    let mut waiting = vec![(directory.clone(), names)];
-    while let Some((branches, names)) = waiting.pop() {
+    let mut matching = BTreeMap::new();
+    let mut pending = vec![(directory.clone(), names)];
+    while let Some((branches, names)) = pending.pop() {
         for (index, branch) in branches.iter().enumerate() {
             let names = within_node(&branches, index, names, |name| name);
             if names.is_empty() {
                 continue;
             }
             match trees.names_alone(branch).await? {
-                Names::Branches(below) => waiting.push((below, names)),
+                Names::Branches(children) => pending.push((children, names)),
                 Names::Entries(mut entries) => {
                     entries.retain(|entry| names.binary_search(&entry.name).is_ok());
-                    found.extend(entries.into_iter().map(|entry| (entry.name.clone(), entry)));
+                    matching.extend(entries.into_iter().map(|entry| (entry.name.clone(), entry)));
                 }
             }
         }
     }
-    Ok(found)
+    Ok(matching)
 }
 
 fn omitted_digests(directory: &Entry) -> BTreeSet<[u8; 8]> {

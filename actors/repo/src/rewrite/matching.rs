@@ -68,7 +68,7 @@ impl Matching {
         let sources: Vec<PathBuf> = sources(snapshot).filter(|source| source.is_absolute()).collect();
         let sources = locate(trees, &snapshot.manifest.root, &sources).await?.entries;
         for (source, entry) in &sources {
-            let is_nested = source.ancestors().skip(1).any(|above| sources.contains_key(above));
+            let is_nested = source.ancestors().skip(1).any(|ancestor| sources.contains_key(ancestor));
             if !is_nested && let What::Directory { content } = &entry.what {
                 self.search_source(trees, source, content.clone(), &mut matches).await?;
             }

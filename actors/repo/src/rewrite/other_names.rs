@@ -129,9 +129,9 @@ impl OtherNameSearch {
     pub fn finish(self) -> Vec<OtherName> {
         let is_link = |entry: &Entry| entry.attributes.links > 1 && self.removed.has(by_inode(entry));
         let mut names = Vec::new();
-        for found in self.search.finish() {
-            let is_hard_link = found.versions.iter().any(|version| is_link(&version.entry));
-            names.push(OtherName { path: found.path, is_hard_link });
+        for found_path in self.search.finish() {
+            let is_hard_link = found_path.versions.iter().any(|version| is_link(&version.entry));
+            names.push(OtherName { path: found_path.path, is_hard_link });
         }
         names
     }

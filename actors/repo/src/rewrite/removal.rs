@@ -138,20 +138,20 @@ impl Removal {
     /// Subtracts the removed entries from a snapshot's statistics. The bytes of a file with hard links are subtracted
     /// only if all its names are removed.
     pub(super) fn subtract_from(&self, stats: &mut Stats) {
-        let contents = &self.contents;
-        let unlinked = contents.linked.values().filter(|file| file.names >= file.links);
-        let bytes = unlinked.map(|file| file.len).fold(contents.bytes, u64::saturating_add);
+        let totals = &self.contents;
+        let fully_removed = totals.linked.values().filter(|file| file.names >= file.links);
+        let bytes = fully_removed.map(|file| file.len).fold(totals.bytes, u64::saturating_add);
         stats.bytes_source = stats.bytes_source.saturating_sub(bytes);
-        stats.files = stats.files.saturating_sub(contents.files);
+        stats.files = stats.files.saturating_sub(totals.files);
         stats.files_unchanged = stats.files_unchanged.min(stats.files);
-        stats.directories = stats.directories.saturating_sub(contents.directories);
-        stats.others = stats.others.saturating_sub(contents.others);
+        stats.directories = stats.directories.saturating_sub(totals.directories);
+        stats.others = stats.others.saturating_sub(totals.others);
     }
 }
 
 /// Whether a path is one of `paths`, or lies below one.
 pub(super) fn is_at_or_below(paths: &BTreeSet<PathBuf>, path: &Path) -> bool {
-    path.ancestors().any(|above| paths.contains(above))
+    path.ancestors().any(|ancestor| paths.contains(ancestor))
 }
 
 /// The paths and patterns to remove, with the results that snapshots can share.
@@ -191,8 +191,8 @@ impl Survey {
             self.removed.add_path(&path);
             self.removed.add_entry(&entry);
             if let What::Directory { content } = entry.what {
-                let below = self.measure(view, &path, content).await?;
-                removal.contents.add(&below);
+                let totals_below = self.measure(view, &path, content).await?;
+                removal.contents.add(&totals_below);
             }
             removal.paths.insert(path);
         }
@@ -201,18 +201,18 @@ impl Survey {
 
     /// Adds up the entries below a directory. The last result for `path` is reused if the directory has not changed.
     async fn measure(&mut self, view: &View, path: &Path, directory: Directory) -> Result<Contents, RepoError> {
-        if let Some((last, contents)) = self.measured.get(path)
-            && *last == directory
+        if let Some((last_version, totals)) = self.measured.get(path)
+            && *last_version == directory
         {
-            return Ok(contents.clone());
+            return Ok(totals.clone());
         }
 
-        let mut contents = Contents::default();
+        let mut totals = Contents::default();
         let mut walk = Walk::new(path.to_path_buf(), directory.clone());
         while let Some(event) = walk.next(&view.trees).await? {
             match event {
                 Event::Enter(_, entry) | Event::Other(_, entry) => {
-                    contents.add_entry(&entry);
+                    totals.add_entry(&entry);
                     self.removed.add_entry(&entry);
                 }
                 Event::Damaged(_, error) => return Err(error),
@@ -220,8 +220,8 @@ impl Survey {
             }
         }
         if self.measured.len() < MEASURED_MAX || self.measured.contains_key(path) {
-            self.measured.insert(path.to_path_buf(), (directory, contents.clone()));
+            self.measured.insert(path.to_path_buf(), (directory, totals.clone()));
         }
-        Ok(contents)
+        Ok(totals)
     }
 }

@@ -52,8 +52,8 @@ impl Rewriter {
 
         let index = Index::new(self.view.context.clone(), Segments::of_view(&lease.view));
         let mut seen = std::mem::take(&mut self.intact.1);
-        let mut waiting = replacement.original.nodes.clone();
-        while let Some(id) = waiting.pop() {
+        let mut pending_nodes = replacement.original.nodes.clone();
+        while let Some(id) = pending_nodes.pop() {
             if !seen.insert(id) {
                 continue;
             }
@@ -66,7 +66,7 @@ impl Rewriter {
             if !has_all(&index, &needs.chunks).await? {
                 return Ok(false);
             }
-            waiting.extend(needs.nodes);
+            pending_nodes.extend(needs.nodes);
         }
         self.intact.1 = seen;
         Ok(true)
@@ -102,19 +102,19 @@ impl Rewriter {
     async fn upload_batch(&mut self, context: &Context, lease: &Lease, index: &Index) -> Result<Uploaded, RepoError> {
         let keys = &context.keys;
         let mut expected = Vec::new();
-        let mut contents = Vec::new();
+        let mut unindexed_packs = Vec::new();
         for Pack { bytes, rows, tail } in self.packs(context) {
             let name = ObjectName { lease: lease.id, hash: Sha256::of(&bytes) };
             // A pack ends soon after its target size, which is far below 4 GiB.
             let len = bytes.len() as u32;
             context.objects.put(keys.pack(name), bytes.into()).await?;
             expected.push(ExpectedObject { key: keys.pack(name), len: Some(len.into()) });
-            contents.push((PackRow { name, len, tail }, rows));
+            unindexed_packs.push((PackRow { name, len, tail }, rows));
         }
 
         let mut uploaded = Uploaded::default();
-        while !contents.is_empty() {
-            let bytes = segments::encode(context, segments::take(&mut contents, segments::rows_max())).await?;
+        while !unindexed_packs.is_empty() {
+            let bytes = segments::encode(context, segments::take(&mut unindexed_packs, segments::rows_max())).await?;
             let name = ObjectName { lease: lease.id, hash: Sha256::of(&bytes) };
             context.objects.put(keys.segment(name), bytes.clone()).await?;
             // This caches the segment for the lookups of the next leases.
@@ -130,13 +130,13 @@ impl Rewriter {
 
     fn packs(&self, context: &Context) -> Vec<Pack> {
         let index_keys = &context.keys.secrets.index;
-        let target = probe::limit(Limit::TreePackBytes, limits::TREE_PACK_BYTES_TARGET);
+        let target_len = probe::limit(Limit::TreePackBytes, limits::TREE_PACK_BYTES_TARGET);
         let mut packs = Vec::new();
         let mut writer = PackWriter::new(0);
-        for (id, sealed) in self.trees.sealed() {
-            writer.push(id, sealed);
-            context.cache.insert_node(id.0, sealed);
-            if writer.len() >= target {
+        for (id, encrypted) in self.trees.sealed() {
+            writer.push(id, encrypted);
+            context.cache.insert_node(id.0, encrypted);
+            if writer.len() >= target_len {
                 packs.push(std::mem::replace(&mut writer, PackWriter::new(0)).finish(index_keys));
             }
         }

@@ -109,12 +109,12 @@ impl NewTrees {
     /// The new nodes that a directory needs.
     pub fn needed_by(&self, directory: &[Branch]) -> Vec<ChunkId> {
         let mut needed = BTreeSet::new();
-        let mut waiting: Vec<ChunkId> = directory.iter().map(|branch| branch.node.id).collect();
-        while let Some(id) = waiting.pop() {
+        let mut pending: Vec<ChunkId> = directory.iter().map(|branch| branch.node.id).collect();
+        while let Some(id) = pending.pop() {
             if let Some(node) = self.nodes.get(&id)
                 && needed.insert(id)
             {
-                waiting.extend(&node.children);
+                pending.extend(&node.children);
             }
         }
         needed.into_iter().collect()
@@ -139,10 +139,13 @@ impl NewTrees {
         let edit = async move {
             let mut list = ListBuilder::default();
             for index in 0..branches.len() {
-                let within = within_node(&branches, index, &paths, |path| &path[0]).to_vec();
+                let paths_in_node = within_node(&branches, index, &paths, |path| &path[0]).to_vec();
                 let branch = branches[index].clone();
-                let edited =
-                    if within.is_empty() { vec![branch] } else { self.edit_node(trees, branch, within).await? };
+                let edited = if paths_in_node.is_empty() {
+                    vec![branch]
+                } else {
+                    self.edit_node(trees, branch, paths_in_node).await?
+                };
                 for branch in edited {
                     list.push(branch, &mut |node| Ok::<_, RepoError>(self.seal(node)))?;
                 }
@@ -155,8 +158,8 @@ impl NewTrees {
     /// Returns the branches that replace one node once the paths are removed from it.
     async fn edit_node(&mut self, trees: &TreeReader, branch: Branch, paths: Paths) -> Result<Vec<Branch>, RepoError> {
         let key = (branch.node.id, Hash::of(&codec::encode(&paths)));
-        if let Some(known) = self.edited.get(&key) {
-            return Ok(known.clone());
+        if let Some(rewritten) = self.edited.get(&key) {
+            return Ok(rewritten.clone());
         }
         let edited = match trees.names_alone(&branch).await? {
             Names::Branches(branches) => self.edit_branches(trees, branches, paths).await?,
@@ -189,9 +192,9 @@ impl NewTrees {
     /// Encrypts a node and adds it to the batch.
     fn seal(&mut self, node: Node) -> ChunkRef {
         let key = self.keys.secrets.own.nodes.key(&node);
-        let (reference, sealed) = self.encryptor.encrypt_node(&self.keys, key, &node);
-        let len = sealed.len();
-        if self.nodes.insert(reference.id, NewNode { sealed, children: node.needs.nodes }).is_none() {
+        let (reference, encrypted) = self.encryptor.encrypt_node(&self.keys, key, &node);
+        let len = encrypted.len();
+        if self.nodes.insert(reference.id, NewNode { sealed: encrypted, children: node.needs.nodes }).is_none() {
             self.bytes += len;
         }
         reference
@@ -199,8 +202,13 @@ impl NewTrees {
 }
 
 /// The items whose name lies in the node at `index`. They must be sorted by that name.
-pub(super) fn within_node<'a, T>(branches: &[Branch], index: usize, items: &'a [T], name: fn(&T) -> &Blob) -> &'a [T] {
-    let position = |branch: &Branch| items.partition_point(|item| *name(item) < branch.first);
+pub(super) fn within_node<'a, T>(
+    branches: &[Branch],
+    index: usize,
+    items: &'a [T],
+    name_of: fn(&T) -> &Blob,
+) -> &'a [T] {
+    let position = |branch: &Branch| items.partition_point(|item| *name_of(item) < branch.first);
     let start = position(&branches[index]);
     let end = branches.get(index + 1).map_or(items.len(), position);
     items.get(start..end).unwrap_or_default()

@@ -1,7 +1,7 @@
-//! The spool, which keeps the ranges of stored objects that a job has downloaded, so that none is requested twice.
+//! The spool, which keeps the ranges of stored objects that a run has downloaded, so that none is requested twice.
 //!
 //! It holds the first ranges in memory, and the rest in a temporary file. Without a writable disk it keeps only the
-//! newest ones, and the job downloads the others again. Readers that need the same bytes share one request.
+//! newest ones, and the run downloads the others again. Readers that need the same bytes share one request.
 //!
 //! Invariant: the bytes are encrypted, as the storage sent them, and are not verified here. A reader that finds them
 //! damaged asks the storage itself before it draws any conclusion.
@@ -25,7 +25,7 @@ use tokio::sync::Notify;
 
 use self::ranges::{Backing, Part, Ranges};
 
-/// The memory that a spool fills before it creates a file. Most jobs need no more.
+/// The memory that a spool fills before it creates a file. Most runs need no more.
 const MEMORY_BYTES: usize = 8 << 20;
 /// The memory of a spool that cannot write to a file.
 const MEMORY_BYTES_WITHOUT_FILE: usize = 32 << 20;
@@ -114,8 +114,8 @@ impl<K: Copy + Ord> Spool<K> {
         let reads: Vec<_> = parts.into_iter().map(|part| self.read_part(object, part, &fetch)).collect();
         let mut pieces: Vec<(Bytes, bool)> = stream::iter(reads).buffered(GAPS_IN_FLIGHT).try_collect().await?;
         // The bytes after a short response would be at the wrong offset.
-        if let Some(short) = pieces.iter().position(|(_, is_complete)| !is_complete) {
-            pieces.truncate(short + 1);
+        if let Some(first_short) = pieces.iter().position(|(_, is_complete)| !is_complete) {
+            pieces.truncate(first_short + 1);
         }
         Ok(join(pieces.into_iter().map(|(bytes, _)| bytes).collect()))
     }
@@ -215,10 +215,10 @@ impl<K: Copy + Ord> Spool<K> {
     /// Gives up the file if its disk might not have space for `bytes` more.
     pub async fn make_space_for(&self, bytes: u64) {
         let spool_file = self.file.clone();
-        let needed = self.limits.reserved_bytes.saturating_add(bytes);
+        let needed_bytes = self.limits.reserved_bytes.saturating_add(bytes);
         let release = move || {
             let file = &mut spool_file.lock().unwrap_or_else(PoisonError::into_inner).file;
-            file.take_if(|file| !file.free_space().is_ok_and(|free| free >= needed)).is_some()
+            file.take_if(|file| !file.free_space().is_ok_and(|free| free >= needed_bytes)).is_some()
         };
         if run_blocking(&*self.blocking, release).await {
             let mut state = self.state();

@@ -68,23 +68,23 @@ impl<K: Copy + Ord> Ranges<K> {
     /// Divides a range into spooled parts and the gaps between them.
     pub fn parts(&self, object: K, range: Range<u64>) -> Vec<Part> {
         let mut parts = Vec::new();
-        let mut next = range.start;
+        let mut offset = range.start;
         for (spooled, backing) in self.overlapping(object, &range) {
-            if next < spooled.start {
-                parts.push(Part { range: next..spooled.start, backing: None });
-                next = spooled.start;
+            if offset < spooled.start {
+                parts.push(Part { range: offset..spooled.start, backing: None });
+                offset = spooled.start;
             }
-            let skipped = next - spooled.start;
+            let skipped = offset - spooled.start;
             let backing = match backing {
                 Backing::Memory(bytes) => Backing::Memory(bytes.slice(skipped as usize..)),
                 Backing::File(file, position) => Backing::File(file.clone(), position + skipped),
             };
             let end = spooled.end.min(range.end);
-            parts.push(Part { range: next..end, backing: Some(backing) });
-            next = end;
+            parts.push(Part { range: offset..end, backing: Some(backing) });
+            offset = end;
         }
-        if next < range.end {
-            parts.push(Part { range: next..range.end, backing: None });
+        if offset < range.end {
+            parts.push(Part { range: offset..range.end, backing: None });
         }
         parts
     }
@@ -93,7 +93,8 @@ impl<K: Copy + Ord> Ranges<K> {
     fn overlapping(&self, object: K, range: &Range<u64>) -> Vec<(Range<u64>, &Backing)> {
         let before_end = self.by_start.range((object, 0)..(object, range.end)).rev();
         let spooled = before_end.map(|((_, start), (end, backing))| (*start..*end, backing));
-        let mut overlapping: Vec<_> = spooled.take_while(|(it, _)| it.end > range.start && !range.is_empty()).collect();
+        let mut overlapping: Vec<_> =
+            spooled.take_while(|(spooled_range, _)| spooled_range.end > range.start && !range.is_empty()).collect();
         overlapping.reverse();
         overlapping
     }

@@ -32,7 +32,7 @@ pub struct Wave {
     pub data: Vec<(ChunkRef, usize)>,
     /// Chunks of trees, which the walk has already read and decrypted.
     pub trees: Vec<(ChunkId, usize)>,
-    /// The paths that `data` and `trees` refer to by index.
+    /// The paths that `data_chunks` and `tree_chunks` refer to by index.
     pub files: Vec<String>,
 }
 
@@ -54,40 +54,50 @@ struct ChunkToRead {
 }
 
 impl Verifier {
-    /// Checks that each chunk of a wave is where the index says, and reads the data of those in the sample.
-    pub(super) async fn check(&mut self, wave: Wave) -> Result<(), RepoError> {
+    /// Checks that each chunk of a batch is where the index says, and reads the data of those in the sample.
+    pub(super) async fn check(&mut self, batch: Wave) -> Result<(), RepoError> {
         let mut new_chunks = Vec::new();
-        let mut wanted = Vec::new();
-        for &(reference, file) in &wave.data {
+        let mut to_locate = Vec::new();
+        for &(reference, path_position) in &batch.data {
             if self.checked.insert(&reference.id) {
                 self.report.chunks += 1;
                 self.report.bytes += u64::from(reference.len);
-                new_chunks.push((reference, file));
-                wanted.push(WantedChunk { id: reference.id, file, is_data: true, unreadable_pack: None });
+                new_chunks.push((reference, path_position));
+                to_locate.push(WantedChunk {
+                    id: reference.id,
+                    file: path_position,
+                    is_data: true,
+                    unreadable_pack: None,
+                });
             }
         }
-        for &(id, file) in &wave.trees {
+        for &(id, path_position) in &batch.trees {
             if self.checked.insert(&id) {
-                wanted.push(WantedChunk { id, file, is_data: false, unreadable_pack: None });
+                to_locate.push(WantedChunk { id, file: path_position, is_data: false, unreadable_pack: None });
             }
         }
 
-        while !wanted.is_empty() {
-            wanted = self.check_locations(wanted, &wave.files).await?;
+        while !to_locate.is_empty() {
+            to_locate = self.check_locations(to_locate, &batch.files).await?;
         }
-        self.read_chunks(new_chunks, &wave.files).await?;
+        self.read_chunks(new_chunks, &batch.files).await?;
 
         // A damaged chunk is checked only once, but every file that needs it is affected.
-        for (reference, file) in &wave.data {
+        for (reference, path_position) in &batch.data {
             if let Some(item) = self.damaged_chunks.get(&reference.id).cloned() {
-                self.record_damage(&item, &RepoError::corrupt("damaged"), Cost::Files, Some(&wave.files[*file]));
+                self.record_damage(
+                    &item,
+                    &RepoError::corrupt("damaged"),
+                    Cost::Files,
+                    Some(&batch.files[*path_position]),
+                );
             }
         }
         Ok(())
     }
 
-    fn record_damaged_chunk(&mut self, id: ChunkId, item: DamagedItem, error: &RepoError, file: &str) {
-        self.record_damage(&item, error, Cost::Files, Some(file));
+    fn record_damaged_chunk(&mut self, id: ChunkId, item: DamagedItem, error: &RepoError, path: &str) {
+        self.record_damage(&item, error, Cost::Files, Some(path));
         if self.damaged_chunks.len() < super::DAMAGED_CHUNKS_MAX {
             self.damaged_chunks.insert(id, item);
         }
@@ -97,13 +107,13 @@ impl Verifier {
     /// the packs that turn out to be unreadable, because another pack may have them too.
     async fn check_locations(
         &mut self,
-        wanted: Vec<WantedChunk>,
-        files: &[String],
+        to_locate: Vec<WantedChunk>,
+        paths: &[String],
     ) -> Result<Vec<WantedChunk>, RepoError> {
-        let ids: Vec<ChunkId> = wanted.iter().map(|chunk| chunk.id).collect();
-        let homes = self.index.find_all(&ids).await?;
+        let ids: Vec<ChunkId> = to_locate.iter().map(|chunk| chunk.id).collect();
+        let locations = self.index.find_all(&ids).await?;
         let mut table_reads = Vec::new();
-        for (pack, chunks) in self.group_by_pack(wanted, homes, files) {
+        for (pack, chunks) in self.group_by_pack(to_locate, locations, paths) {
             let has_data = chunks.iter().any(|(_, chunk)| chunk.is_data);
             if !has_data || self.sample_data_pack(pack.name) {
                 table_reads.push((pack, has_data, chunks));
@@ -133,7 +143,7 @@ impl Verifier {
                     if index.avoids(&pack.name) {
                         self.suspect_packs.insert(pack.name);
                     }
-                    self.compare_with_table(&rows, chunks, files);
+                    self.compare_with_table(&rows, chunks, paths);
                 }
                 Err((error, _)) if self.read_data.is_scheduled_check() && error.is_intended_archive() => {
                     self.archived_packs.insert(pack.name);
@@ -150,7 +160,7 @@ impl Verifier {
                     self.suspect_packs.insert(pack.name);
                     let item = self.pack_item(pack.name);
                     for (_, chunk) in chunks {
-                        self.record_damage(&item, &error, impact, Some(&files[chunk.file]));
+                        self.record_damage(&item, &error, impact, Some(&paths[chunk.file]));
                     }
                 }
             }
@@ -161,16 +171,16 @@ impl Verifier {
     /// Groups chunks by the pack that the index names, and reports those that are in no readable pack.
     fn group_by_pack(
         &mut self,
-        wanted: Vec<WantedChunk>,
-        homes: Vec<Option<Home>>,
-        files: &[String],
+        to_locate: Vec<WantedChunk>,
+        locations: Vec<Option<Home>>,
+        paths: &[String],
     ) -> BTreeMap<PackRow, Vec<(Home, WantedChunk)>> {
         let mut by_pack: BTreeMap<PackRow, Vec<(Home, WantedChunk)>> = BTreeMap::new();
-        for (chunk, home) in wanted.into_iter().zip(homes) {
-            let unreadable_pack = match home {
-                Some(home) if self.unreadable_packs.contains_key(&home.pack.name) => Some(home.pack.name),
-                Some(home) => {
-                    by_pack.entry(home.pack).or_default().push((home, chunk));
+        for (chunk, location) in to_locate.into_iter().zip(locations) {
+            let unreadable_pack = match location {
+                Some(location) if self.unreadable_packs.contains_key(&location.pack.name) => Some(location.pack.name),
+                Some(location) => {
+                    by_pack.entry(location.pack).or_default().push((location, chunk));
                     continue;
                 }
                 None => chunk.unreadable_pack,
@@ -179,7 +189,7 @@ impl Verifier {
                 Some(pack) => (self.pack_item(pack), self.unreadable_packs[&pack].clone()),
                 None => self.cause_of_unindexed(chunk.id),
             };
-            self.record_damaged_chunk(chunk.id, item, &error, &files[chunk.file]);
+            self.record_damaged_chunk(chunk.id, item, &error, &paths[chunk.file]);
         }
         by_pack
     }
@@ -218,31 +228,31 @@ impl Verifier {
     }
 
     /// Reports each chunk that a pack's table of contents does not list where the index says.
-    fn compare_with_table(&mut self, rows: &[Row], chunks: Vec<(Home, WantedChunk)>, files: &[String]) {
-        for (home, WantedChunk { id, file, .. }) in chunks {
-            let wanted = Row { id, offset: home.offset, len: home.len };
-            let row = rows.binary_search_by_key(&home.offset, |row| row.offset).ok().map(|at| rows[at]);
-            if row != Some(wanted) {
+    fn compare_with_table(&mut self, rows: &[Row], chunks: Vec<(Home, WantedChunk)>, paths: &[String]) {
+        for (location, WantedChunk { id, file: path_position, .. }) in chunks {
+            let expected_row = Row { id, offset: location.offset, len: location.len };
+            let row = rows.binary_search_by_key(&location.offset, |row| row.offset).ok().map(|position| rows[position]);
+            if row != Some(expected_row) {
                 let error = RepoError::corrupt("its table of contents does not match the index");
-                self.record_damaged_chunk(id, self.pack_item(home.pack.name), &error, &files[file]);
+                self.record_damaged_chunk(id, self.pack_item(location.pack.name), &error, &paths[path_position]);
             }
         }
     }
 
     /// Fetches and decrypts the chunks in sampled packs, in suspect ones, and in those with a damaged header or table.
-    async fn read_chunks(&mut self, new_chunks: Vec<(ChunkRef, usize)>, files: &[String]) -> Result<(), RepoError> {
+    async fn read_chunks(&mut self, new_chunks: Vec<(ChunkRef, usize)>, paths: &[String]) -> Result<(), RepoError> {
         let samples_nothing = matches!(self.read_data, ReadData::Nothing | ReadData::Slice { percent: 0, .. });
         if samples_nothing && self.suspect_packs.is_empty() {
             return Ok(());
         }
         let ids: Vec<ChunkId> = new_chunks.iter().map(|(reference, _)| reference.id).collect();
-        let homes = self.index.find_all(&ids).await?;
+        let locations = self.index.find_all(&ids).await?;
         let mut to_read = Vec::new();
-        for ((reference, file), home) in new_chunks.into_iter().zip(homes) {
-            if let Some(home) = home
-                && self.reads_data_of(&home.pack.name)
+        for ((reference, path_position), location) in new_chunks.into_iter().zip(locations) {
+            if let Some(location) = location
+                && self.reads_data_of(&location.pack.name)
             {
-                to_read.push(ChunkToRead { reference, file, home });
+                to_read.push(ChunkToRead { reference, file: path_position, home: location });
             }
         }
         let batches = in_pack_order(to_read);
@@ -256,7 +266,7 @@ impl Verifier {
             .buffered(batches_in_flight(&self.context))
             .zip(stream::iter(batches));
         while let Some((fetched, batch)) = loads.next().await {
-            self.record_read(fetched?, batch, files);
+            self.record_read(fetched?, batch, paths);
         }
         Ok(())
     }
@@ -268,19 +278,24 @@ impl Verifier {
 
     /// Adds the result of reading a batch to the report. A damaged pack affects files only if a chunk had no intact
     /// copy.
-    fn record_read(&mut self, mut fetched: Fetched, batch: Vec<ChunkToRead>, files: &[String]) {
+    fn record_read(&mut self, mut fetched: Fetched, batch: Vec<ChunkToRead>, paths: &[String]) {
         self.progress.bytes_moved.add(fetched.bytes_fetched);
         for (pack, error) in std::mem::take(&mut fetched.damaged) {
             self.record_damage(&self.pack_item(pack), &error, Cost::Nothing, None);
         }
-        for ChunkToRead { reference, file, home } in batch {
+        for ChunkToRead { reference, file: path_position, home: location } in batch {
             match fetched.chunks.remove(&reference.id) {
                 Some(Ok(plain)) => {
                     self.report.bytes_read += plain.len() as u64;
                     self.progress.bytes.add(plain.len() as u64);
                 }
                 Some(Err(error)) => {
-                    self.record_damaged_chunk(reference.id, self.pack_item(home.pack.name), &error, &files[file]);
+                    self.record_damaged_chunk(
+                        reference.id,
+                        self.pack_item(location.pack.name),
+                        &error,
+                        &paths[path_position],
+                    );
                 }
                 None => {}
             }
@@ -292,5 +307,5 @@ impl Verifier {
 fn in_pack_order(mut chunks: Vec<ChunkToRead>) -> Vec<Vec<ChunkToRead>> {
     chunks.sort_unstable_by_key(|chunk| chunk.home);
     let limits = RangeLimits { gap: u32::MAX, len: u32::MAX, plain_len: BATCH_BYTES as u64 };
-    join_ranges(chunks, limits, |it| (it.home.pack.name, it.home.offset, it.home.len, it.reference.len))
+    join_ranges(chunks, limits, |chunk| (chunk.home.pack.name, chunk.home.offset, chunk.home.len, chunk.reference.len))
 }

@@ -59,7 +59,7 @@ use crate::{
     },
 };
 
-/// The number of chunks and paths in a wave, which is checked together and takes about 30 MB. Waves are
+/// The number of chunks and paths in a batch, which is checked together and takes about 30 MB. Batches are
 /// large because each may have to decrypt most of the index.
 const WAVE_ITEMS: usize = 128 << 10;
 /// The packs whose ends are read at the same time.
@@ -76,11 +76,12 @@ pub struct VerifyJob {
     pub segments: Segments,
     /// The amount of file data to read and decrypt.
     pub read: ReadData,
-    /// The most memory for data in flight. The job uses less on a small machine, and at least `limits::MEMORY_BYTES_MIN`.
+    /// The most memory for data in flight. The run uses less on a small machine, and at least
+    /// `limits::MEMORY_BYTES_MIN`.
     pub memory_bytes: usize,
     /// Objects read at the same time, or `None` to find the best number.
     pub downloads: Option<usize>,
-    /// Ends the job early.
+    /// Ends the run early.
     pub cancel: CancellationToken,
 }
 
@@ -101,28 +102,28 @@ impl Cache for EmptyCache {
 /// Verifies snapshots. Missing and damaged objects are added to the context's `DamagedObjects` as soon as they are
 /// found, so that no later backup reuses them.
 #[env::boxed]
-pub async fn verify(context: Context, job: VerifyJob, progress: Arc<Progress>) -> Result<VerifyReport, RepoError> {
-    let cancel = job.cancel.clone();
+pub async fn verify(context: Context, run: VerifyJob, progress: Arc<Progress>) -> Result<VerifyReport, RepoError> {
+    let cancel = run.cancel.clone();
     tokio::select! {
         biased;
         () = cancel.cancelled() => Err(RepoError::cancelled()),
-        result = verify_all(context, job, progress) => result,
+        result = verify_all(context, run, progress) => result,
     }
 }
 
-async fn verify_all(context: Context, job: VerifyJob, progress: Arc<Progress>) -> Result<VerifyReport, RepoError> {
-    let mut verifier = Verifier::new(context, &job, progress);
-    verifier.verify_snapshots(&job.snapshots).await?;
+async fn verify_all(context: Context, run: VerifyJob, progress: Arc<Progress>) -> Result<VerifyReport, RepoError> {
+    let mut verifier = Verifier::new(context, &run, progress);
+    verifier.verify_snapshots(&run.snapshots).await?;
 
     let added_packs = verifier.sampler.choose_more(verifier.report.bytes);
     if !added_packs.is_empty() {
-        verifier.verify_again(&job.snapshots).await?;
+        verifier.verify_again(&run.snapshots).await?;
     }
     for pack in added_packs {
         verifier.report.note_pack_read(verifier.context.keys.pack(pack));
     }
 
-    verifier.record_damaged_segments(&job.segments).await?;
+    verifier.record_damaged_segments(&run.segments).await?;
     verifier.report.next_slice = verifier.sampler.next_slice();
     verifier.damages.finish(&mut verifier.report);
     Ok(verifier.report)
@@ -152,27 +153,27 @@ struct Verifier {
     suspect_packs: BTreeSet<ObjectName>,
     /// Packs in the share of a check that are archived on purpose.
     archived_packs: BTreeSet<ObjectName>,
-    /// The ends of data packs. They are so many that they would displace the index from the job's other spool.
+    /// The ends of data packs. They are so many that they would displace the index from the run's other spool.
     tables: Arc<Spool<ObjectName>>,
     /// Packs whose header and table were read, at 44 bytes of memory per 16 MiB pack.
     counted_packs: BTreeSet<ObjectName>,
 }
 
 impl Verifier {
-    fn new(context: Context, job: &VerifyJob, progress: Arc<Progress>) -> Self {
+    fn new(context: Context, run: &VerifyJob, progress: Arc<Progress>) -> Self {
         let damaged_objects = context.damaged.clone();
         // Start with an empty set, so that objects found damaged earlier are checked too.
         let newly_damaged = Arc::new(DamagedObjects::with_listener(damaged_objects.clone()));
         let context = Context { cache: Arc::new(EmptyCache(context.cache)), damaged: newly_damaged, ..context };
-        let view = View::new(context.clone(), job.segments.clone());
+        let view = View::new(context.clone(), run.segments.clone());
         Self {
-            downloads: Arc::new(Downloads::new(&view, job.downloads, job.memory_bytes)),
+            downloads: Arc::new(Downloads::new(&view, run.downloads, run.memory_bytes)),
             tables: Arc::new(context.spool(DiskLimits::METADATA)),
             trees: view.trees.remembering(),
-            sampler: PackSampler::new(job.read, &*context.rng),
+            sampler: PackSampler::new(run.read, &*context.rng),
             context,
             index: view.index,
-            read_data: job.read,
+            read_data: run.read,
             progress,
             report: VerifyReport::default(),
             damages: Damages::default(),
@@ -189,20 +190,24 @@ impl Verifier {
 
     async fn verify_snapshots(&mut self, snapshots: &[ObjectName]) -> Result<(), RepoError> {
         let mut previous = None;
-        for object in snapshots {
-            previous = self.verify_snapshot(*object, previous).await?;
+        for commit_name in snapshots {
+            previous = self.verify_snapshot(*commit_name, previous).await?;
         }
         Ok(())
     }
 
     /// Walks the snapshots a second time, to read the packs that were added to the sample after the first walk.
     async fn verify_again(&mut self, snapshots: &[ObjectName]) -> Result<(), RepoError> {
-        let first = std::mem::take(&mut self.report);
+        let first_report = std::mem::take(&mut self.report);
         self.checked.clear();
         self.walked.clear();
         self.verify_snapshots(snapshots).await?;
         let VerifyReport { bytes_read, packs, .. } = self.report;
-        self.report = VerifyReport { bytes_read: first.bytes_read + bytes_read, packs: first.packs + packs, ..first };
+        self.report = VerifyReport {
+            bytes_read: first_report.bytes_read + bytes_read,
+            packs: first_report.packs + packs,
+            ..first_report
+        };
         Ok(())
     }
 
@@ -233,12 +238,12 @@ impl Verifier {
     /// Verifies one snapshot, and returns it if its commit could be read.
     async fn verify_snapshot(
         &mut self,
-        object: ObjectName,
+        commit_name: ObjectName,
         previous: Option<Snapshot>,
     ) -> Result<Option<Snapshot>, RepoError> {
         self.report.snapshots += 1;
-        let item = DamagedItem::Object(self.context.keys.commit(object));
-        let snapshot = match snapshot::show(&self.context, object).await {
+        let item = DamagedItem::Object(self.context.keys.commit(commit_name));
+        let snapshot = match snapshot::show(&self.context, commit_name).await {
             Ok(snapshot) => snapshot,
             Err(error) if is_damage(&error) => {
                 self.record_damage(&item, &error, Cost::Snapshot, None);
@@ -263,7 +268,7 @@ impl Verifier {
     /// Walks a snapshot's tree, and checks its chunks in batches.
     async fn verify_tree(&mut self, snapshot: &Snapshot) -> Result<(), RepoError> {
         let mut walk = Walk::new("/".into(), snapshot.manifest.directory());
-        let mut wave = Wave::default();
+        let mut batch = Wave::default();
         while let Some(event) = walk.next(&self.trees).await? {
             match event {
                 Event::Enter(path, entry) => {
@@ -272,28 +277,28 @@ impl Verifier {
                     }
                     self.report.entries += 1;
                     self.progress.directories.add(1);
-                    self.add_tree_chunks(&mut wave, &path);
+                    self.add_tree_chunks(&mut batch, &path);
                 }
                 Event::Other(path, entry) => {
                     self.report.entries += 1;
                     self.progress.files.add(1);
-                    self.add_tree_chunks(&mut wave, &path);
+                    self.add_tree_chunks(&mut batch, &path);
                     for content in entry.contents() {
-                        self.add_file_chunks(&path, content, &mut wave).await?;
+                        self.add_file_chunks(&path, content, &mut batch).await?;
                     }
                 }
-                Event::Leave(path) | Event::Withheld(path) => self.add_tree_chunks(&mut wave, &path),
+                Event::Leave(path) | Event::Withheld(path) => self.add_tree_chunks(&mut batch, &path),
                 Event::Damaged(path, error) => {
                     let file = path.to_string_lossy();
                     let item = DamagedItem::Other(format!("tree of {file}"));
                     self.record_damage(&item, &error, Cost::Files, Some(&file));
-                    self.add_tree_chunks(&mut wave, &path);
+                    self.add_tree_chunks(&mut batch, &path);
                 }
             }
-            self.check_if_full(&mut wave).await?;
+            self.check_if_full(&mut batch).await?;
         }
-        self.add_tree_chunks(&mut wave, Path::new("/"));
-        self.check(wave).await
+        self.add_tree_chunks(&mut batch, Path::new("/"));
+        self.check(batch).await
     }
 
     /// A scheduled check walks a directory that snapshots share only once, so that a long history costs only its changes.
@@ -309,41 +314,41 @@ impl Verifier {
         has_new_node
     }
 
-    /// Checks a wave when it is full.
-    async fn check_if_full(&mut self, wave: &mut Wave) -> Result<(), RepoError> {
-        if wave.data.len() + wave.trees.len() + wave.files.len() >= probe::limit(Limit::PlanItems, WAVE_ITEMS) {
-            self.check(std::mem::take(wave)).await?;
+    /// Checks a batch when it is full.
+    async fn check_if_full(&mut self, batch: &mut Wave) -> Result<(), RepoError> {
+        if batch.data.len() + batch.trees.len() + batch.files.len() >= probe::limit(Limit::PlanItems, WAVE_ITEMS) {
+            self.check(std::mem::take(batch)).await?;
         }
         Ok(())
     }
 
-    /// Adds the tree chunks that were read since the last call to the wave. Damage to them is reported under `path`.
-    fn add_tree_chunks(&mut self, wave: &mut Wave, path: &Path) {
-        let read = self.trees.take_read();
-        if read.is_empty() {
+    /// Adds the tree chunks that were read since the last call to the batch. Damage to them is reported under `path`.
+    fn add_tree_chunks(&mut self, batch: &mut Wave, path: &Path) {
+        let read_ids = self.trees.take_read();
+        if read_ids.is_empty() {
             return;
         }
-        self.report.trees += read.len() as u64;
-        let number = wave.files.len();
-        wave.files.push(path.to_string_lossy().into_owned());
-        wave.trees.extend(read.into_iter().map(|id| (id, number)));
+        self.report.trees += read_ids.len() as u64;
+        let path_position = batch.files.len();
+        batch.files.push(path.to_string_lossy().into_owned());
+        batch.trees.extend(read_ids.into_iter().map(|id| (id, path_position)));
     }
 
-    /// Adds the chunks of a file's content to the wave. A large file may fill several waves.
-    async fn add_file_chunks(&mut self, path: &Path, content: &Content, wave: &mut Wave) -> Result<(), RepoError> {
+    /// Adds the chunks of a file's content to the batch. A large file may fill several batches.
+    async fn add_file_chunks(&mut self, path: &Path, content: &Content, batch: &mut Wave) -> Result<(), RepoError> {
         let file = path.to_string_lossy().into_owned();
         let mut cursor = Cursor::new(content.clone());
-        wave.files.push(file.clone());
+        batch.files.push(file.clone());
         loop {
             match self.trees.next_piece(&mut cursor).await {
                 Ok(Some(piece)) => {
                     let Piece::Chunk(reference) = piece else { continue };
-                    self.check_if_full(wave).await?;
-                    // A full wave has just been checked, so the new one lacks this path.
-                    if wave.files.is_empty() {
-                        wave.files.push(file.clone());
+                    self.check_if_full(batch).await?;
+                    // A full batch has just been checked, so the new one lacks this path.
+                    if batch.files.is_empty() {
+                        batch.files.push(file.clone());
                     }
-                    wave.data.push((reference, wave.files.len() - 1));
+                    batch.data.push((reference, batch.files.len() - 1));
                 }
                 Ok(None) => break,
                 Err(error) if is_damage(&error) => {
@@ -354,7 +359,7 @@ impl Verifier {
                 Err(error) => return Err(error),
             }
         }
-        self.add_tree_chunks(wave, path);
+        self.add_tree_chunks(batch, path);
         Ok(())
     }
 }

@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// Reads a pack's header and table of contents, and checks them against each other and against the index. The error's
-/// `Cost` says whether the pack's chunks are unreadable too.
+/// `DamageImpact` says whether the pack's chunks are unreadable too.
 pub async fn read_table(
     context: &Context,
     spool: &Spool<ObjectName>,
@@ -36,7 +36,7 @@ pub async fn read_table(
 async fn read_once(context: &Context, spool: &Spool<ObjectName>, pack: PackRow) -> Result<Vec<Row>, (RepoError, Cost)> {
     let key = context.keys.pack(pack.name);
     let len = u64::from(pack.len);
-    let fail = |error| (RepoError::decoding(key, error), Cost::Nothing);
+    let table_damage = |error| (RepoError::decoding(key, error), Cost::Nothing);
     let fetch = |range| context.objects.get(&key, Some(range));
     let (head, tail) = futures_util::future::try_join(
         spool.read(pack.name, 0..HEADER_LEN as u64, fetch),
@@ -48,6 +48,6 @@ async fn read_once(context: &Context, spool: &Spool<ObjectName>, pack: PackRow) 
         Kind::Corrupt => (error, Cost::Nothing),
         _ => (error, Cost::Files),
     })?;
-    pack::check_head(&head, len).map_err(fail)?;
-    pack::open_tail(&context.keys.secrets.index, &tail, len, &pack.tail).map_err(fail)
+    pack::check_head(&head, len).map_err(table_damage)?;
+    pack::open_tail(&context.keys.secrets.index, &tail, len, &pack.tail).map_err(table_damage)
 }

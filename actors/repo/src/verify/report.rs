@@ -72,7 +72,7 @@ impl VerifyReport {
         self.damages_count == 0
     }
 
-    /// Adds damage that was found outside this job.
+    /// Adds damage that was found outside this run.
     pub fn add(&mut self, damage: Damage) {
         self.damages_count += 1;
         self.damages.push(damage);
@@ -117,16 +117,16 @@ pub(super) struct Damages {
 
 impl Damages {
     /// Records damage. Returns whether the item is new.
-    pub fn add(&mut self, item: &DamagedItem, error: &RepoError, cost: Cost, file: Option<&str>) -> bool {
-        let is_new = self.insert(item, error, cost);
+    pub fn add(&mut self, item: &DamagedItem, error: &RepoError, impact: Cost, file: Option<&str>) -> bool {
+        let is_new = self.insert(item, error, impact);
         if is_new {
             self.count += 1;
         }
         if let Some(damage) = self.named.get_mut(item) {
-            damage.cost = damage.cost.max(cost);
+            damage.cost = damage.cost.max(impact);
             if let Some(file) = file
                 && damage.files.len() < FILES_MAX
-                && !damage.files.iter().any(|known| known == file)
+                && !damage.files.iter().any(|listed_file| listed_file == file)
             {
                 damage.files.push(file.into());
             }
@@ -136,12 +136,12 @@ impl Damages {
 
     /// Remembers an item by name or, beyond `DAMAGES_MAX`, by hash. Returns whether it is new. Once both are full,
     /// every unnamed item counts as new.
-    fn insert(&mut self, item: &DamagedItem, error: &RepoError, cost: Cost) -> bool {
+    fn insert(&mut self, item: &DamagedItem, error: &RepoError, impact: Cost) -> bool {
         if self.named.contains_key(item) {
             return false;
         }
         if self.named.len() < DAMAGES_MAX {
-            let damage = Damage { object: item.name(), reason: error.full_message(), cost, files: Vec::new() };
+            let damage = Damage { object: item.name(), reason: error.full_message(), cost: impact, files: Vec::new() };
             self.named.insert(item.clone(), damage);
             return true;
         }

@@ -70,29 +70,31 @@ impl PackSampler {
         if self.chosen.contains_key(pack) {
             return Choice::AlreadyDecided;
         }
-        let chosen = match self.read {
+        let is_chosen = match self.read {
             ReadData::Nothing => false,
             ReadData::All => true,
             ReadData::Slice { from, percent, .. } => u64::from(distance(from, pack)) < slice_width(percent),
             ReadData::Sample(share) => {
                 self.credit -= share;
-                let chosen = self.credit < 0.0;
-                if chosen {
+                let is_chosen = self.credit < 0.0;
+                if is_chosen {
                     self.credit += 1.0;
                 }
-                chosen
+                is_chosen
             }
         };
-        self.chosen.insert(*pack, chosen);
+        self.chosen.insert(*pack, is_chosen);
         let is_fallback = match self.read {
-            ReadData::Slice { from, .. } => self.fallback.is_none_or(|it| distance(from, pack) < distance(from, &it)),
+            ReadData::Slice { from, .. } => {
+                self.fallback.is_none_or(|fallback| distance(from, pack) < distance(from, &fallback))
+            }
             // Reservoir sampling: the n-th pack replaces the fallback with a probability of 1/n.
             _ => random_fraction(rng) * self.chosen.len() as f64 <= 1.0,
         };
         if is_fallback {
             self.fallback = Some(*pack);
         }
-        if chosen { Choice::Chosen } else { Choice::Skipped }
+        if is_chosen { Choice::Chosen } else { Choice::Skipped }
     }
 
     /// Whether a pack's data is read.
@@ -103,14 +105,14 @@ impl PackSampler {
     /// Chooses further packs after a walk that has found `bytes_total` of file data, if the sample is too small. If there
     /// are any, they replace the sample, and the caller must walk the snapshots again.
     pub fn choose_more(&mut self, bytes_total: u64) -> BTreeSet<ObjectName> {
-        let more = self.widen(bytes_total);
-        if more.is_empty() {
+        let added_packs = self.widen(bytes_total);
+        if added_packs.is_empty() {
             return self.choose_fallback().into_iter().collect();
         }
         for (pack, is_chosen) in &mut self.chosen {
-            *is_chosen = more.contains(pack);
+            *is_chosen = added_packs.contains(pack);
         }
-        more
+        added_packs
     }
 
     /// Widens a slice to its `bytes_min`, and returns the packs that this adds. A slice with damage stays as it is,

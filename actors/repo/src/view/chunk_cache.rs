@@ -100,8 +100,9 @@ impl ChunkCache {
         let fetch = {
             let mut state = self.lock();
             // A prefetch may have failed during an outage that has since ended.
-            let known = state.chunks.get(&chunk.id).filter(|fetch| !matches!(fetch.peek(), Some(Err(_)))).cloned();
-            known.unwrap_or_else(|| state.start(view, vec![*chunk], self.bytes_max))
+            let usable_fetch =
+                state.chunks.get(&chunk.id).filter(|fetch| !matches!(fetch.peek(), Some(Err(_)))).cloned();
+            usable_fetch.unwrap_or_else(|| state.start(view, vec![*chunk], self.bytes_max))
         };
         let plain = fetch.await.and_then(|fetched| match fetched.chunks.get(&chunk.id) {
             Some(Ok(plain)) if plain.len() == chunk.len as usize => Ok(plain.clone()),

@@ -57,7 +57,7 @@ impl Extents {
 
     /// Returns a decoded chunk list, from the most recently used ones if possible.
     async fn list(&mut self, trees: &TreeReader, list: PieceList) -> Result<Arc<Level>, RepoError> {
-        let index = self.lists.iter().position(|(kept, _)| *kept == list);
+        let index = self.lists.iter().position(|(recent, _)| *recent == list);
         let level = match index.and_then(|index| self.lists.remove(index)) {
             Some((_, level)) => level,
             None => Level::new(trees.pieces(&list).await?),

@@ -31,7 +31,7 @@ const GAP_MAX: u32 = 256 << 10;
 const RANGE_MAX: u32 = 4 << 20;
 /// Most plaintext of one request.
 const RANGE_PLAIN_MAX: u64 = 8 << 20;
-/// The number of buffers kept for reuse, which matches those that are free while a wave is written.
+/// The number of buffers kept for reuse, which matches those that are free while a batch is written.
 const BUFFERS_KEPT: usize = 2;
 
 /// Fetches chunks.
@@ -105,26 +105,27 @@ impl Fetcher {
 
     /// Fetches these chunks; fails only if the store does not answer.
     #[env::boxed]
-    pub async fn fetch(&self, refs: &[ChunkRef]) -> Result<Fetched, RepoError> {
+    pub async fn fetch(&self, references: &[ChunkRef]) -> Result<Fetched, RepoError> {
         if let Some(agent) = &self.context.relay {
-            return Box::pin(relay::fetch(&self.context, &**agent, refs)).await;
+            return Box::pin(relay::fetch(&self.context, &**agent, references)).await;
         }
         let mut fetched = Fetched::default();
         // Sort by id, so that each index block is read once.
-        let wanted: BTreeMap<ChunkId, ChunkRef> = refs.iter().map(|reference| (reference.id, *reference)).collect();
+        let wanted: BTreeMap<ChunkId, ChunkRef> =
+            references.iter().map(|reference| (reference.id, *reference)).collect();
         let ids: Vec<ChunkId> = wanted.keys().copied().collect();
-        let mut homes = Vec::with_capacity(wanted.len());
-        for (reference, home) in wanted.into_values().zip(self.index.find_all(&ids).await?) {
-            match home {
-                Some(home) => homes.push((home, reference)),
+        let mut locations = Vec::with_capacity(wanted.len());
+        for (reference, location) in wanted.into_values().zip(self.index.find_all(&ids).await?) {
+            match location {
+                Some(location) => locations.push((location, reference)),
                 None => {
                     let error = trees::missing(&self.index, &reference.id).await?;
                     fetched.chunks.insert(reference.id, Err(error));
                 }
             }
         }
-        homes.sort_unstable_by_key(|(home, _)| (home.pack.name, home.offset));
-        let ranges = coalesce(homes);
+        locations.sort_unstable_by_key(|(location, _)| (location.pack.name, location.offset));
+        let ranges = coalesce(locations);
         // Consecutive data needs two requests where one pack ends and the next begins.
         let is_scattered = ranges.len() > 2;
         let requests: Vec<_> = ranges.into_iter().map(|range| self.clone().fetch_range(range, is_scattered)).collect();
@@ -156,42 +157,44 @@ impl Fetcher {
         };
         drop(permit);
         // If the pack is missing or damaged, each chunk fails to decrypt, and is then looked for elsewhere.
-        let (sealed, read_error) = match response {
-            Ok(sealed) => (sealed, None),
+        let (encrypted, read_error) = match response {
+            Ok(encrypted) => (encrypted, None),
             Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => (Bytes::new(), Some(error)),
             Err(error) => return Err(error),
         };
-        reply.bytes_fetched = sealed.len() as u64;
+        reply.bytes_fetched = encrypted.len() as u64;
 
-        let sealed_chunk = |home: &Home| cut(&sealed, start, &home.range()).unwrap_or_default();
-        let stored = range.iter().map(|(home, reference)| (*reference, sealed_chunk(home))).collect();
+        let encrypted_chunk = |location: &Home| cut(&encrypted, start, &location.range()).unwrap_or_default();
+        let stored = range.iter().map(|(location, reference)| (*reference, encrypted_chunk(location))).collect();
         let decryptor = self.decryptor();
-        let opened = self.context.run(move || decryptor.open_all(stored)).await?;
+        let decrypted = self.context.run(move || decryptor.open_all(stored)).await?;
 
-        let archived = read_error.as_ref().filter(|error| error.is_intended_archive());
-        for ((home, reference), (_, opened)) in range.into_iter().zip(opened) {
+        let archive_error = read_error.as_ref().filter(|error| error.is_intended_archive());
+        for ((location, reference), (_, decrypted)) in range.into_iter().zip(decrypted) {
             // A pack that is archived on purpose is not reported as damaged.
-            if let Some(archived) = archived {
-                let elsewhere = self.again(&reference, home, Some(archived)).await?;
-                reply.chunks.insert(reference.id, elsewhere.map(|(plain, _)| plain).ok_or_else(|| archived.clone()));
+            if let Some(archive_error) = archive_error {
+                let elsewhere = self.again(&reference, location, Some(archive_error)).await?;
+                reply
+                    .chunks
+                    .insert(reference.id, elsewhere.map(|(plain, _)| plain).ok_or_else(|| archive_error.clone()));
                 continue;
             }
-            let chunk = match opened {
+            let chunk = match decrypted {
                 Err(error) if error.kind == Kind::Corrupt => {
-                    let damaged = RepoError::corrupt(format!("{key} is damaged at chunk {}", reference.id));
-                    let damaged = damaged.because(read_error.clone().unwrap_or(error));
-                    let retried = self.again(&reference, home, read_error.as_ref()).await?;
+                    let damage = RepoError::corrupt(format!("{key} is damaged at chunk {}", reference.id));
+                    let damage = damage.because(read_error.clone().unwrap_or(error));
+                    let retried = self.again(&reference, location, read_error.as_ref()).await?;
                     // If a retry from the same pack succeeded, only the response was corrupt.
                     let was_transient =
                         read_error.is_none() && retried.as_ref().is_some_and(|(_, source)| *source == pack);
                     if reply.damaged.is_empty() && !was_transient {
-                        tracing::warn!(%key, error = damaged.full_message(), "a pack is damaged");
+                        tracing::warn!(%key, error = damage.full_message(), "a pack is damaged");
                         self.context.damaged.add(key);
-                        reply.damaged.push((pack, damaged.clone()));
+                        reply.damaged.push((pack, damage.clone()));
                     }
-                    retried.map(|(plain, _)| plain).ok_or(damaged)
+                    retried.map(|(plain, _)| plain).ok_or(damage)
                 }
-                opened => opened,
+                decrypted => decrypted,
             };
             reply.chunks.insert(reference.id, chunk);
         }
@@ -203,78 +206,79 @@ impl Fetcher {
     async fn again(
         &self,
         reference: &ChunkRef,
-        home: Home,
+        location: Home,
         read_error: Option<&RepoError>,
     ) -> Result<Option<(Bytes, ObjectName)>, RepoError> {
         if read_error.is_none()
-            && self.context.objects.find_intact(&self.context.keys.pack(home.pack.name)).await
-            && let Some(plain) = self.read_chunk(reference, &home).await?
+            && self.context.objects.find_intact(&self.context.keys.pack(location.pack.name)).await
+            && let Some(plain) = self.read_chunk(reference, &location).await?
         {
-            return Ok(Some((plain, home.pack.name)));
+            return Ok(Some((plain, location.pack.name)));
         }
-        let mut homes = self.index.homes(&reference.id).await?;
+        let mut locations = self.index.homes(&reference.id).await?;
         // One index entry may have a false offset while another for the same pack is correct.
-        homes.retain(|other| *other != home);
+        locations.retain(|other| *other != location);
         match read_error {
             // Perhaps only the response was corrupt, so try the same location first.
-            None => homes.insert(0, home),
+            None => locations.insert(0, location),
             Some(error) if error.kind == Kind::NotFound || error.is_intended_archive() => {
-                homes.retain(|other| other.pack.name != home.pack.name)
+                locations.retain(|other| other.pack.name != location.pack.name)
             }
             // Try it last, because another failure may take minutes.
-            Some(_) => homes.push(home),
+            Some(_) => locations.push(location),
         }
-        if let Some(found) = self.first_whole(reference, &homes).await? {
-            return Ok(Some(found));
+        if let Some(intact) = self.first_whole(reference, &locations).await? {
+            return Ok(Some(intact));
         }
-        let mut more = self.index.last_locations(&reference.id).await?;
-        more.retain(|other| *other != home && !homes.contains(other));
-        self.first_whole(reference, &more).await
+        let mut last_resorts = self.index.last_locations(&reference.id).await?;
+        last_resorts.retain(|other| *other != location && !locations.contains(other));
+        self.first_whole(reference, &last_resorts).await
     }
 
     /// Returns the first intact copy among these locations, with its pack.
     async fn first_whole(
         &self,
         reference: &ChunkRef,
-        homes: &[Home],
+        locations: &[Home],
     ) -> Result<Option<(Bytes, ObjectName)>, RepoError> {
-        for home in homes {
-            let mut plain = self.read_chunk(reference, home).await?;
-            if plain.is_none() && self.context.objects.find_intact(&self.context.keys.pack(home.pack.name)).await {
-                plain = self.read_chunk(reference, home).await?;
+        for location in locations {
+            let mut plain = self.read_chunk(reference, location).await?;
+            if plain.is_none() && self.context.objects.find_intact(&self.context.keys.pack(location.pack.name)).await {
+                plain = self.read_chunk(reference, location).await?;
             }
             if let Some(plain) = plain {
-                return Ok(Some((plain, home.pack.name)));
+                return Ok(Some((plain, location.pack.name)));
             }
         }
         Ok(None)
     }
 
     /// Reads a chunk from one location. Returns None if it is missing or damaged there.
-    async fn read_chunk(&self, reference: &ChunkRef, home: &Home) -> Result<Option<Bytes>, RepoError> {
-        let sealed = match self.context.objects.get(&self.context.keys.pack(home.pack.name), Some(home.range())).await {
-            Ok(sealed) => sealed,
-            Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => return Ok(None),
-            Err(error) => return Err(error),
-        };
+    async fn read_chunk(&self, reference: &ChunkRef, location: &Home) -> Result<Option<Bytes>, RepoError> {
+        let encrypted =
+            match self.context.objects.get(&self.context.keys.pack(location.pack.name), Some(location.range())).await {
+                Ok(encrypted) => encrypted,
+                Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => return Ok(None),
+                Err(error) => return Err(error),
+            };
         let mut plain = Vec::new();
-        let opened =
-            open_into(&mut ChunkDecryptor::new()?, self.decryptor.keys.as_deref(), &sealed, reference, &mut plain);
-        Ok(opened.is_ok().then(|| plain.into()))
+        let decrypted =
+            open_into(&mut ChunkDecryptor::new()?, self.decryptor.keys.as_deref(), &encrypted, reference, &mut plain);
+        Ok(decrypted.is_ok().then(|| plain.into()))
     }
 }
 
 /// Appends a chunk's plaintext to `out`, or without keys its verified bytes.
 fn open_into(
-    opener: &mut ChunkDecryptor,
+    decryptor: &mut ChunkDecryptor,
     keys: Option<&Keys>,
-    sealed: &[u8],
+    encrypted: &[u8],
     reference: &ChunkRef,
     out: &mut Vec<u8>,
 ) -> Result<(), RepoError> {
     match keys {
-        Some(keys) => opener.open_into(keys, sealed, reference, out),
-        None => trees::check_id(&reference.id, sealed).map(|()| out.extend_from_slice(sealed)),
+        Some(keys) => decryptor.open_into(keys, encrypted, reference, out),
+        None => trees::check_id(&reference.id, encrypted).map(|()| out.extend_from_slice(encrypted)),
     }
 }
 
@@ -283,26 +287,28 @@ impl BatchDecryptor {
     pub fn open_all(&self, chunks: Vec<(ChunkRef, Bytes)>) -> Result<Opened, RepoError> {
         let idle = || self.idle.lock().unwrap_or_else(PoisonError::into_inner);
         let reused = idle().pop();
-        let mut opener = reused.map_or_else(ChunkDecryptor::new, Ok)?;
+        let mut decryptor = reused.map_or_else(ChunkDecryptor::new, Ok)?;
         let mut plain = self.buffers.take();
         plain.clear();
         plain.reserve_exact(chunks.iter().map(|(reference, _)| reference.len as usize).sum());
-        let mut opened = Vec::with_capacity(chunks.len());
-        for (reference, sealed) in chunks {
-            let from = plain.len();
-            let result = open_into(&mut opener, self.keys.as_deref(), &sealed, &reference, &mut plain);
-            opened.push((reference.id, result.map(|()| from..plain.len())));
+        let mut decrypted = Vec::with_capacity(chunks.len());
+        for (reference, encrypted) in chunks {
+            let start = plain.len();
+            let result = open_into(&mut decryptor, self.keys.as_deref(), &encrypted, &reference, &mut plain);
+            decrypted.push((reference.id, result.map(|()| start..plain.len())));
         }
-        idle().push(opener);
+        idle().push(decryptor);
         let plain = self.buffers.share(plain);
-        Ok(opened.into_iter().map(|(id, range)| (id, range.map(|range| plain.slice(range)))).collect())
+        Ok(decrypted.into_iter().map(|(id, range)| (id, range.map(|range| plain.slice(range)))).collect())
     }
 }
 
 /// Groups chunks, sorted by pack and offset, into ranges that one request each can fetch.
-fn coalesce(homes: Vec<(Home, ChunkRef)>) -> Vec<Range> {
+fn coalesce(locations: Vec<(Home, ChunkRef)>) -> Vec<Range> {
     let limits = RangeLimits { gap: GAP_MAX, len: RANGE_MAX, plain_len: RANGE_PLAIN_MAX };
-    join_ranges(homes, limits, |(home, reference)| (home.pack.name, home.offset, home.len, reference.len))
+    join_ranges(locations, limits, |(location, reference)| {
+        (location.pack.name, location.offset, location.len, reference.len)
+    })
 }
 
 #[cfg(test)]

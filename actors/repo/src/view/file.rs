@@ -65,7 +65,7 @@ impl FileReader {
     /// Returns `len` bytes from `offset`, or fewer if the file ends first.
     #[env::boxed]
     pub async fn read_at(&mut self, offset: u64, len: usize) -> Result<Bytes, RepoError> {
-        let len = usize::try_from(self.size().saturating_sub(offset)).map_or(len, |left| left.min(len));
+        let len = usize::try_from(self.size().saturating_sub(offset)).map_or(len, |remaining| remaining.min(len));
         let first = self.read_piece(offset, len).await?;
         if first.len() == len {
             return Ok(first);
@@ -73,11 +73,11 @@ impl FileReader {
         let mut joined = BytesMut::with_capacity(len);
         joined.extend_from_slice(&first);
         while joined.len() < len {
-            let more = self.read_piece(offset + joined.len() as u64, len - joined.len()).await?;
-            if more.is_empty() {
+            let next_bytes = self.read_piece(offset + joined.len() as u64, len - joined.len()).await?;
+            if next_bytes.is_empty() {
                 break;
             }
-            joined.extend_from_slice(&more);
+            joined.extend_from_slice(&next_bytes);
         }
         Ok(joined.freeze())
     }
@@ -121,8 +121,8 @@ impl FileReader {
     /// Reads up to `len` bytes from the piece that holds `offset`, without copying a chunk.
     async fn read_piece(&mut self, offset: u64, len: usize) -> Result<Bytes, RepoError> {
         let Some((start, piece)) = self.extents.at(&self.view.trees, offset).await? else { return Ok(Bytes::new()) };
-        let skip = offset - start;
-        let len = usize::try_from(piece.len() - skip).map_or(len, |left| left.min(len));
+        let offset_in_piece = offset - start;
+        let len = usize::try_from(piece.len() - offset_in_piece).map_or(len, |remaining| remaining.min(len));
         let len = if matches!(piece, Piece::Hole(_)) { len.min(ZEROS_BYTES) } else { len };
         // After a seek, the read-ahead starts again with a small window.
         if offset.abs_diff(self.position) > REORDER_BYTES_MAX {
@@ -133,8 +133,12 @@ impl FileReader {
         self.sequential_bytes += len as u64;
         self.read_ahead(offset).await;
         let bytes = match piece {
-            Piece::Bytes(inline) => Bytes::from(inline.0).slice(skip as usize..skip as usize + len),
-            Piece::Chunk(chunk) => self.chunk(chunk).await?.slice(skip as usize..skip as usize + len),
+            Piece::Bytes(inline) => {
+                Bytes::from(inline.0).slice(offset_in_piece as usize..offset_in_piece as usize + len)
+            }
+            Piece::Chunk(chunk) => {
+                self.chunk(chunk).await?.slice(offset_in_piece as usize..offset_in_piece as usize + len)
+            }
             Piece::Hole(_) => Bytes::from_static(&ZEROS[..len]),
             Piece::List(_) => return Err(RepoError::internal("a chunk list was not expanded")),
         };
@@ -150,8 +154,8 @@ impl FileReader {
         }
         let plain = self.cache.get(&self.view, &chunk).await;
         // The kernel retries a failed read page by page, so damage is remembered. An outage is not.
-        let is_final = plain.as_ref().err().is_none_or(|error| error.kind == Kind::Corrupt);
-        self.current = is_final.then(|| (chunk, plain.clone()));
+        let should_remember = plain.as_ref().err().is_none_or(|error| error.kind == Kind::Corrupt);
+        self.current = should_remember.then(|| (chunk, plain.clone()));
         plain
     }
 

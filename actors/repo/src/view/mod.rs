@@ -79,7 +79,7 @@ impl View {
         Self { trees: TreeReader::new(context.clone(), index.clone()), context, index, cache_fetcher }
     }
 
-    /// Opens the snapshot with this commit object. A lost or damaged commit is noted, so that the job reports it.
+    /// Opens the snapshot with this commit object. A lost or damaged commit is noted, so that the run reports it.
     #[env::boxed]
     pub async fn snapshot(&self, commit: ObjectName) -> Result<Snapshot, RepoError> {
         snapshot::show(&self.context, commit).await.inspect_err(|error| {
@@ -95,8 +95,8 @@ impl View {
         if names.is_empty() {
             return Ok(snapshot.root());
         }
-        let found = self.trees.find(snapshot.manifest.directory(), &names).await?;
-        found.map(Some).ok_or_else(|| snapshot.path_not_found(path))
+        let stored = self.trees.find(snapshot.manifest.directory(), &names).await?;
+        stored.map(Some).ok_or_else(|| snapshot.path_not_found(path))
     }
 
     /// The entry at an absolute path below the root, or `None` if the snapshot lacks it. An error means damage or an

@@ -52,8 +52,8 @@ impl PackReadAhead {
 
         let key = self.context.keys.pack(pack.name);
         let fetch = |range| self.context.objects.get(&key, Some(range));
-        let is_begun = self.spool.has(pack.name, range.start..range.start + 1);
-        if (is_short || is_begun) && !self.spool.is_overflowing() {
+        let is_start_spooled = self.spool.has(pack.name, range.start..range.start + 1);
+        if (is_short || is_start_spooled) && !self.spool.is_overflowing() {
             let extension = if is_short { (passed_bytes * GROWTH).min(EXTENSION_BYTES_MAX) } else { 0 };
             let end = (range.end + extension).min(pack.len.into()).max(range.end);
             match self.spool.read(pack.name, range.start..end, fetch).await {

@@ -15,30 +15,32 @@ pub(crate) async fn node(relay: &dyn Relay, id: &ChunkId) -> Result<Blob, RepoEr
     Ok(relay.chunks(vec![*id]).await?.pop().ok_or_else(no_chunk)??)
 }
 
-/// Fetches and decrypts chunks, as `Fetcher::fetch` does.
+/// Fetches and decrypts chunks, as `ChunkFetcher::fetch` does.
 pub(crate) async fn fetch(context: &Context, relay: &dyn Relay, references: &[ChunkRef]) -> Result<Fetched, RepoError> {
     // The order of the files is that of the packs, so it is kept.
     let mut seen = BTreeSet::new();
-    let mut wanted: Vec<ChunkRef> = references.iter().copied().filter(|reference| seen.insert(reference.id)).collect();
+    let mut remaining: Vec<ChunkRef> =
+        references.iter().copied().filter(|reference| seen.insert(reference.id)).collect();
     let mut fetched = Fetched::default();
-    while !wanted.is_empty() {
-        let ids = wanted.iter().take(limits::LOCAL_CHUNKS_MAX).map(|reference| reference.id).collect();
+    while !remaining.is_empty() {
+        let ids = remaining.iter().take(limits::LOCAL_CHUNKS_MAX).map(|reference| reference.id).collect();
         let chunks = relay.chunks(ids).await?;
-        if chunks.is_empty() || chunks.len() > wanted.len() {
+        if chunks.is_empty() || chunks.len() > remaining.len() {
             return Err(no_chunk());
         }
-        fetched.bytes_fetched += chunks.iter().flatten().map(|sealed| sealed.0.len() as u64).sum::<u64>();
+        fetched.bytes_fetched += chunks.iter().flatten().map(|encrypted| encrypted.0.len() as u64).sum::<u64>();
 
-        let answered: Vec<ChunkRef> = wanted.drain(..chunks.len()).collect();
+        let answered: Vec<ChunkRef> = remaining.drain(..chunks.len()).collect();
         let keys = context.keys.clone();
         let decrypt = move || {
             let mut decryptor = ChunkDecryptor::new()?;
-            let mut opened: Vec<(ChunkId, Result<Bytes, RepoError>)> = Vec::new();
-            for (reference, sealed) in answered.iter().zip(chunks) {
-                let plain = sealed.map_err(RepoError::from).and_then(|it| decryptor.open(&keys, &it.0, reference));
-                opened.push((reference.id, plain));
+            let mut decrypted: Vec<(ChunkId, Result<Bytes, RepoError>)> = Vec::new();
+            for (reference, encrypted) in answered.iter().zip(chunks) {
+                let plain =
+                    encrypted.map_err(RepoError::from).and_then(|blob| decryptor.open(&keys, &blob.0, reference));
+                decrypted.push((reference.id, plain));
             }
-            Ok::<_, RepoError>(opened)
+            Ok::<_, RepoError>(decrypted)
         };
         fetched.chunks.extend(context.run(decrypt).await?);
     }

@@ -85,16 +85,18 @@ fn open(keys: &Keys, object: ObjectName, bytes: &[u8]) -> Result<Snapshot, RepoE
     if Sha256::of(bytes) != object.hash {
         return Err(RepoError::corrupt(format!("commit {key} is damaged: its bytes do not match its name")));
     }
-    let fail = |error| RepoError::decoding(format_args!("commit {key}"), error);
+    let decoding_error = |error| RepoError::decoding(format_args!("commit {key}"), error);
     let commit =
         CommitObject::open(bytes, keys.commit_keys()).map_err(|error| {
             match CommitBody::with_key_certificate(bytes, &keys.client) {
-                Ok((_, later)) if later.commit_keys().iter().any(|key| keys.commit_keys().contains(key)) => {
+                Ok((_, later_certificate))
+                    if later_certificate.commit_keys().iter().any(|key| keys.commit_keys().contains(key)) =>
+                {
                     RepoError::invalid(
                         "it was created after the client's keys were rotated: use the client's newest recovery kit",
                     )
                 }
-                _ => fail(error),
+                _ => decoding_error(error),
             }
         })?;
     if commit.repository != keys.repository || commit.client != keys.client || commit.lease != object.lease {
@@ -110,8 +112,8 @@ fn open(keys: &Keys, object: ObjectName, bytes: &[u8]) -> Result<Snapshot, RepoE
 #[env::boxed]
 pub async fn show_all(context: &Context, objects: &[ObjectName]) -> Vec<Result<Snapshot, RepoError>> {
     let outage = OnceLock::new();
-    let shown = stream::iter(objects.to_vec()).map(|object| show_kept(context, object, &outage));
-    shown.buffered(COMMITS_IN_FLIGHT).collect().await
+    let loads = stream::iter(objects.to_vec()).map(|object| show_kept(context, object, &outage));
+    loads.buffered(COMMITS_IN_FLIGHT).collect().await
 }
 
 /// Reads a snapshot from the cached commit, or else from the storage. `outage` holds the error of a storage that did
@@ -121,8 +123,8 @@ async fn show_kept(context: &Context, object: ObjectName, outage: &OnceLock<Repo
     if keys.excerpt.is_some() {
         return show(context, object).await;
     }
-    let name = keys.cache_name(b"cmmt", &[object.to_string().as_bytes()]);
-    if let Some(bytes) = context.cache.get(&name).await
+    let cache_name = keys.cache_name(b"cmmt", &[object.to_string().as_bytes()]);
+    if let Some(bytes) = context.cache.get(&cache_name).await
         && let Ok(snapshot) = open(keys, object, &bytes)
     {
         return Ok(snapshot);
@@ -136,6 +138,6 @@ async fn show_kept(context: &Context, object: ObjectName, outage: &OnceLock<Repo
         }
     })?;
     let snapshot = open(keys, object, &bytes)?;
-    context.cache.insert(name, bytes);
+    context.cache.insert(cache_name, bytes);
     Ok(snapshot)
 }

@@ -22,22 +22,23 @@ pub async fn find_alike(
     directory: tree::Directory,
     names: &[Blob],
 ) -> Result<BTreeMap<Blob, Entry>, RepoError> {
-    let mut alike: BTreeMap<Vec<u8>, Vec<Entry>> = names.iter().map(|name| (folded_key(name), Vec::new())).collect();
+    let mut entries_by_key: BTreeMap<Vec<u8>, Vec<Entry>> =
+        names.iter().map(|name| (folded_key(name), Vec::new())).collect();
     let mut stream = DirectoryStream::new(directory);
     while let Some(entry) = stream.next(trees).await? {
         // A second entry is enough to make the name ambiguous.
-        if let Some(entries) = alike.get_mut(&folded_key(&entry.name)).filter(|entries| entries.len() < 2) {
+        if let Some(entries) = entries_by_key.get_mut(&folded_key(&entry.name)).filter(|entries| entries.len() < 2) {
             entries.push(entry);
         }
     }
 
-    let mut found = BTreeMap::new();
+    let mut unambiguous = BTreeMap::new();
     for name in names {
-        if let [entry] = &alike[&folded_key(name)][..] {
-            found.insert(name.clone(), entry.clone());
+        if let [entry] = &entries_by_key[&folded_key(name)][..] {
+            unambiguous.insert(name.clone(), entry.clone());
         }
     }
-    Ok(found)
+    Ok(unambiguous)
 }
 
 /// A path as a snapshot spells it, or unchanged if the snapshot lacks it. Only Windows paths can differ.
@@ -48,8 +49,8 @@ pub async fn stored_spelling(view: &View, snapshot: &Snapshot, typed: &Path) -> 
     let mut spelled = PathBuf::from("/");
     let mut names = paths::components(typed)?;
     for index in 0..names.len() {
-        let found = view.trees.find(snapshot.manifest.directory(), &names[..=index]).await?;
-        let Some(entry) = found else { return Ok(typed.to_path_buf()) };
+        let stored = view.trees.find(snapshot.manifest.directory(), &names[..=index]).await?;
+        let Some(entry) = stored else { return Ok(typed.to_path_buf()) };
         spelled = paths::join(&spelled, &entry.name);
         names[index] = entry.name;
     }

@@ -1,4 +1,4 @@
-//! Downloads tree nodes into the job's spool, from many packs at once.
+//! Downloads tree nodes into the run's spool, from many packs at once.
 //!
 //! A pack is read by ranges until that has cost as much as the whole pack, whose rest is then read. The lookup of one
 //! path therefore downloads little, and a walk of everything makes few requests. The table of a whole pack locates its
@@ -44,10 +44,10 @@ const LOCATIONS_MAX: usize = 512 << 10;
 
 /// The first bytes of an id, which are enough for a hint.
 pub(super) fn short_id(id: &ChunkId) -> u64 {
-    u64::from_le_bytes(std::array::from_fn(|at| id.0[at]))
+    u64::from_le_bytes(std::array::from_fn(|index| id.0[index]))
 }
 
-/// The tree packs that one job reads.
+/// The tree packs that one run reads.
 pub(super) struct TreePacks {
     context: Context,
     index: Arc<Index>,
@@ -81,7 +81,7 @@ impl TreePacks {
         Self { context, index, state: Mutex::default() }
     }
 
-    /// Returns a node that this job has already downloaded.
+    /// Returns a node that this run has already downloaded.
     pub fn spooled(&self, id: &ChunkId) -> Option<Bytes> {
         let (pack, offset, len) = self.state().locations.get(&short_id(id))?.clone();
         let node = self.index.spool.get(*pack, u64::from(offset)..u64::from(offset) + u64::from(len))?;
@@ -97,13 +97,13 @@ impl TreePacks {
         nodes: &mut [Option<Bytes>],
         awaited: Option<&ChunkId>,
     ) -> Result<(), RepoError> {
-        let absent: Vec<usize> = (0..ids.len()).filter(|at| nodes[*at].is_none()).collect();
-        let absent_ids: Vec<ChunkId> = absent.iter().map(|at| ids[*at]).collect();
-        let homes = self.index.find_without_waiting(&absent_ids).await?;
+        let absent: Vec<usize> = (0..ids.len()).filter(|index| nodes[*index].is_none()).collect();
+        let absent_ids: Vec<ChunkId> = absent.iter().map(|index| ids[*index]).collect();
+        let locations = self.index.find_without_waiting(&absent_ids).await?;
         let mut by_pack: BTreeMap<PackRow, Vec<Located>> = BTreeMap::new();
-        for (position, home) in absent.into_iter().zip(homes) {
-            let Some(home) = home else { continue };
-            by_pack.entry(home.pack).or_default().push(Located { position, id: ids[position], home });
+        for (position, location) in absent.into_iter().zip(locations) {
+            let Some(location) = location else { continue };
+            by_pack.entry(location.pack).or_default().push(Located { position, id: ids[position], home: location });
         }
 
         let requests: Vec<_> = by_pack.into_iter().flat_map(|(pack, nodes)| self.plan(pack, nodes, awaited)).collect();
@@ -144,9 +144,10 @@ impl TreePacks {
     async fn send(&self, request: Request) -> Result<Vec<(usize, Bytes)>, RepoError> {
         let Request { pack, range, nodes } = request;
         let key = self.context.keys.pack(pack.name);
-        let whole = 0..u64::from(pack.len);
+        let whole_pack = 0..u64::from(pack.len);
         // Only a request without a range is checked against the object's name, and sent to a copy if that fails.
-        let fetch = |range: Range<u64>| self.context.objects.get(&key, Some(range).filter(|range| *range != whole));
+        let fetch =
+            |range: Range<u64>| self.context.objects.get(&key, Some(range).filter(|range| *range != whole_pack));
         let bytes = match self.index.spool.read(pack.name, range.clone(), fetch).await {
             Ok(bytes) => bytes,
             Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => {
@@ -160,23 +161,23 @@ impl TreePacks {
             Err(error) => return Err(error),
         };
 
-        let table = if range == whole { pack::open(&self.context.keys.secrets.index, &bytes).ok() } else { None };
-        let wanted: Vec<_> =
+        let table = if range == whole_pack { pack::open(&self.context.keys.secrets.index, &bytes).ok() } else { None };
+        let wanted_rows: Vec<_> =
             nodes.iter().map(|node| pack::Row { id: node.id, offset: node.home.offset, len: node.home.len }).collect();
-        let rows = table.as_ref().map_or(&wanted, |(rows, _)| rows);
+        let rows = table.as_ref().map_or(&wanted_rows, |(rows, _)| rows);
         self.remember(pack.name, rows);
 
-        let intact = |row: &pack::Row| {
+        let intact_bytes = |row: &pack::Row| {
             let start = (u64::from(row.offset) - range.start) as usize;
             bytes.get(start..start + row.len as usize).filter(|node| chunk::id_of(node) == row.id)
         };
         for row in rows {
-            if let Some(node) = intact(row) {
+            if let Some(node) = intact_bytes(row) {
                 self.context.cache.insert_node(row.id.0, node);
             }
         }
         // Copies, so that a node does not keep a whole pack alive.
-        let copies = wanted.iter().map(|row| intact(row).map(Bytes::copy_from_slice));
+        let copies = wanted_rows.iter().map(|row| intact_bytes(row).map(Bytes::copy_from_slice));
         Ok(nodes.iter().zip(copies).filter_map(|(node, copy)| Some((node.position, copy?))).collect())
     }
 

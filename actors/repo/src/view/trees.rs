@@ -1,4 +1,4 @@
-//! Reads tree nodes from the cache, the job's spool or the storage. A miss also downloads the nodes that follow.
+//! Reads tree nodes from the cache, the run's spool or the storage. A miss also downloads the nodes that follow.
 //!
 //! Invariant: every node, cached or stored, is verified against its reference, so damage yields an error and never a
 //! false entry.
@@ -30,7 +30,8 @@ use crate::{
 
 /// The nodes that are read ahead together. The largest ones take about 30 MB.
 pub(crate) const READ_AHEAD_NODES: usize = 256;
-/// The bytes of nodes after which reading ahead stops, so that a spool without a disk still has them when they are used.
+/// The bytes of nodes after which reading ahead stops, so that a spool without a disk still has them when they are
+/// used.
 const READ_AHEAD_BYTES: usize = 8 << 20;
 /// Concurrent reads from the cache.
 const CACHE_READS_IN_FLIGHT: usize = 16;
@@ -75,25 +76,25 @@ impl TreeReader {
         std::mem::take(&mut *read_log.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Reads a node from the cache, or else from the first location whose bytes `open` accepts.
-    async fn read<T>(&self, id: &ChunkId, access: Access, open: &mut Open<'_, T>) -> Result<T, RepoError> {
+    /// Reads a node from the cache, or else from the first location whose bytes `decode` accepts.
+    async fn read<T>(&self, id: &ChunkId, access: Access, decode: &mut Open<'_, T>) -> Result<T, RepoError> {
         if let Some(agent) = &self.context.relay {
-            return open(&Box::pin(relay::node(&**agent, id)).await?.0);
+            return decode(&Box::pin(relay::node(&**agent, id)).await?.0);
         }
-        if let Some(sealed) = self.node_of_share(id) {
-            return open(&sealed.0);
+        if let Some(encrypted) = self.node_of_share(id) {
+            return decode(&encrypted.0);
         }
-        let sealed = match self.local(id).await {
-            Some(sealed) => Some(sealed),
+        let encrypted = match self.local(id).await {
+            Some(encrypted) => Some(encrypted),
             None => self.download(id, access).boxed().await?,
         };
-        if let Some(sealed) = sealed
-            && let Ok(opened) = open(&sealed)
+        if let Some(encrypted) = encrypted
+            && let Ok(decoded) = decode(&encrypted)
         {
-            return Ok(opened);
+            return Ok(decoded);
         }
         // The node is absent or damaged here, so try each of its locations in the storage.
-        Box::pin(self.read_any_copy(id, open)).await
+        Box::pin(self.read_any_copy(id, decode)).await
     }
 
     /// Returns a node that the spool or the cache has intact.
@@ -106,14 +107,16 @@ impl TreeReader {
 
     /// Downloads a node, and the ones that a walk will need next. `None` if the node did not arrive intact.
     async fn download(&self, id: &ChunkId, access: Access) -> Result<Option<Bytes>, RepoError> {
-        let mut reach = if access == Access::Walk { self.frontier().reach() } else { 0 };
+        let mut read_ahead_left = if access == Access::Walk { self.frontier().reach() } else { 0 };
         let mut batch = vec![*id];
-        batch.extend(self.frontier().take(reach.min(READ_AHEAD_NODES)).into_iter().filter(|other| other != id));
+        batch.extend(
+            self.frontier().take(read_ahead_left.min(READ_AHEAD_NODES)).into_iter().filter(|other| other != id),
+        );
         let mut nodes = self.fetch(&batch, Some(id)).await?;
-        let wanted = nodes[0].clone();
+        let wanted_node = nodes[0].clone();
 
         let mut bytes = 0;
-        while reach > 0 && !batch.is_empty() {
+        while read_ahead_left > 0 && !batch.is_empty() {
             // The children of the last visited node come first.
             for (id, node) in batch.iter().zip(&nodes).rev() {
                 bytes += node.as_ref().map_or(0, Bytes::len);
@@ -121,11 +124,11 @@ impl TreeReader {
                     self.frontier().visit(id, &needs.nodes);
                 }
             }
-            reach = if bytes < READ_AHEAD_BYTES { reach.saturating_sub(batch.len()) } else { 0 };
-            batch = self.frontier().take(reach.min(READ_AHEAD_NODES));
+            read_ahead_left = if bytes < READ_AHEAD_BYTES { read_ahead_left.saturating_sub(batch.len()) } else { 0 };
+            batch = self.frontier().take(read_ahead_left.min(READ_AHEAD_NODES));
             nodes = self.fetch(&batch, None).await?;
         }
-        Ok(wanted)
+        Ok(wanted_node)
     }
 
     /// Returns the stored bytes of many nodes, and caches them. The caller must verify each, and read one that is absent
@@ -141,30 +144,31 @@ impl TreeReader {
     /// Returns the stored bytes of each node from the spool, the cache or the storage, or `None` where it is absent or
     /// damaged.
     async fn fetch(&self, ids: &[ChunkId], awaited: Option<&ChunkId>) -> Result<Vec<Option<Bytes>>, RepoError> {
-        let local = stream::iter(0..ids.len()).map(|at| self.local(&ids[at]));
+        let local = stream::iter(0..ids.len()).map(|index| self.local(&ids[index]));
         let mut nodes: Vec<Option<Bytes>> = local.buffered(CACHE_READS_IN_FLIGHT).collect().await;
         self.packs.fetch(ids, &mut nodes, awaited).await?;
         Ok(nodes)
     }
 
     /// Reads a node from the storage itself, trying each of its locations, and reports the damaged ones.
-    async fn read_any_copy<T>(&self, id: &ChunkId, open: &mut Open<'_, T>) -> Result<T, RepoError> {
+    async fn read_any_copy<T>(&self, id: &ChunkId, decode: &mut Open<'_, T>) -> Result<T, RepoError> {
         let first = self.index.find_all(std::slice::from_ref(id)).await?.pop().flatten();
         let Some(first) = first else { return Err(missing(&self.index, id).await?) };
-        let mut damage = match self.open_at(&first, id, open).await? {
-            Ok(opened) => return Ok(opened),
+        let mut damage = match self.open_at(&first, id, decode).await? {
+            Ok(decoded) => return Ok(decoded),
             Err(damage) => damage,
         };
         let mut tried = vec![first];
-        for is_last in [false, true] {
-            let homes = if is_last { self.index.last_locations(id).await? } else { self.index.homes(id).await? };
-            for home in homes {
-                if tried.contains(&home) {
+        for is_last_resort in [false, true] {
+            let locations =
+                if is_last_resort { self.index.last_locations(id).await? } else { self.index.homes(id).await? };
+            for location in locations {
+                if tried.contains(&location) {
                     continue;
                 }
-                tried.push(home);
-                match self.open_at(&home, id, open).await? {
-                    Ok(opened) => return Ok(opened),
+                tried.push(location);
+                match self.open_at(&location, id, decode).await? {
+                    Ok(decoded) => return Ok(decoded),
                     Err(other) => damage = other,
                 }
             }
@@ -175,33 +179,33 @@ impl TreeReader {
     /// Reads a node from one location. The inner error is damage; the outer one is a failed request.
     async fn open_at<T>(
         &self,
-        home: &Home,
+        location: &Home,
         id: &ChunkId,
-        open: &mut Open<'_, T>,
+        decode: &mut Open<'_, T>,
     ) -> Result<Result<T, RepoError>, RepoError> {
-        let pack = self.context.keys.pack(home.pack.name);
-        let mut opened = self.open_once(home, id, open).await;
-        let is_corrupt = opened.as_ref().is_err_and(|error| error.kind == Kind::Corrupt);
+        let pack = self.context.keys.pack(location.pack.name);
+        let mut decoded = self.open_once(location, id, decode).await;
+        let is_corrupt = decoded.as_ref().is_err_and(|error| error.kind == Kind::Corrupt);
         if is_corrupt && self.context.objects.find_intact(&pack).await {
-            opened = self.open_once(home, id, open).await;
+            decoded = self.open_once(location, id, decode).await;
         }
-        match opened {
-            Ok(opened) => Ok(Ok(opened)),
+        match decoded {
+            Ok(decoded) => Ok(Ok(decoded)),
             Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => {
                 self.context.damaged.add(pack);
-                let named = RepoError::corrupt(format!("{pack} is damaged at tree chunk {id}"));
-                Ok(Err(named.because(error)))
+                let damage = RepoError::corrupt(format!("{pack} is damaged at tree chunk {id}"));
+                Ok(Err(damage.because(error)))
             }
             Err(error) => Err(error),
         }
     }
 
-    async fn open_once<T>(&self, home: &Home, id: &ChunkId, open: &mut Open<'_, T>) -> Result<T, RepoError> {
-        let key = self.context.keys.pack(home.pack.name);
-        let sealed = self.context.objects.get(&key, Some(home.range())).await?;
-        let opened = open(&sealed)?;
-        self.context.cache.insert_node(id.0, &sealed);
-        Ok(opened)
+    async fn open_once<T>(&self, location: &Home, id: &ChunkId, decode: &mut Open<'_, T>) -> Result<T, RepoError> {
+        let key = self.context.keys.pack(location.pack.name);
+        let encrypted = self.context.objects.get(&key, Some(location.range())).await?;
+        let decoded = decode(&encrypted)?;
+        self.context.cache.insert_node(id.0, &encrypted);
+        Ok(decoded)
     }
 
     fn frontier(&self) -> MutexGuard<'_, Frontier> {
@@ -210,12 +214,13 @@ impl TreeReader {
 
     /// Reads and decrypts a node. In a walk, its children become candidates for reading ahead.
     async fn open(&self, reference: &ChunkRef, access: Access) -> Result<Node, RepoError> {
-        let mut opener = ChunkDecryptor::new()?;
-        if let Some(read) = &self.read {
-            read.lock().unwrap_or_else(PoisonError::into_inner).push(reference.id);
+        let mut decryptor = ChunkDecryptor::new()?;
+        if let Some(read_log) = &self.read {
+            read_log.lock().unwrap_or_else(PoisonError::into_inner).push(reference.id);
         }
         let keys = &self.context.keys;
-        let node = self.read(&reference.id, access, &mut |sealed| opener.open_node(keys, sealed, reference)).await?;
+        let node =
+            self.read(&reference.id, access, &mut |encrypted| decryptor.open_node(keys, encrypted, reference)).await?;
         if access == Access::Walk && !self.is_in_share(&reference.id) {
             self.frontier().record_use(&reference.id, &node.needs.nodes);
         }
@@ -228,16 +233,17 @@ impl TreeReader {
     }
 
     fn node_of_share(&self, id: &ChunkId) -> Option<&Blob> {
-        self.context.keys.excerpt.as_ref()?.nodes.iter().find(|sealed| chunk::id_of(&sealed.0) == *id)
+        self.context.keys.excerpt.as_ref()?.nodes.iter().find(|encrypted| chunk::id_of(&encrypted.0) == *id)
     }
 
     /// The stored bytes of a node, checked against its id.
     pub(crate) async fn encrypted(&self, id: &ChunkId) -> Result<Vec<u8>, RepoError> {
-        let sealed = self.read(id, Access::Walk, &mut |sealed| check_id(id, sealed).map(|()| sealed.to_vec())).await?;
-        if let Ok(needs) = self.open_needs(id, &sealed) {
+        let encrypted =
+            self.read(id, Access::Walk, &mut |encrypted| check_id(id, encrypted).map(|()| encrypted.to_vec())).await?;
+        if let Ok(needs) = self.open_needs(id, &encrypted) {
             self.frontier().record_use(id, &needs.nodes);
         }
-        Ok(sealed)
+        Ok(encrypted)
     }
 
     /// Reads one node of a directory, for a reader that walks the tree.
@@ -273,17 +279,19 @@ impl TreeReader {
     /// The chunks that a node needs.
     #[env::boxed]
     pub async fn needs(&self, id: &ChunkId) -> Result<Needs, RepoError> {
-        let needs = self.read(id, Access::Walk, &mut |sealed| self.open_needs(id, sealed)).await?;
+        let needs = self.read(id, Access::Walk, &mut |encrypted| self.open_needs(id, encrypted)).await?;
         self.frontier().record_use(id, &needs.nodes);
         Ok(needs)
     }
 
     /// Verifies a node, and decrypts only its references.
-    pub(crate) fn open_needs(&self, id: &ChunkId, sealed: &[u8]) -> Result<Needs, RepoError> {
-        check_id(id, sealed)?;
+    pub(crate) fn open_needs(&self, id: &ChunkId, encrypted: &[u8]) -> Result<Needs, RepoError> {
+        check_id(id, encrypted)?;
         let secrets = &self.context.keys.secrets;
-        let earlier = || secrets.all_own().skip(1).find_map(|own| node::needs(own.nodes.keeper(), sealed).ok());
-        let needs = node::needs(secrets.own.nodes.keeper(), sealed).or_else(|error| earlier().ok_or(error));
+        let with_earlier_secret =
+            || secrets.all_own().skip(1).find_map(|own| node::needs(own.nodes.keeper(), encrypted).ok());
+        let needs =
+            node::needs(secrets.own.nodes.keeper(), encrypted).or_else(|error| with_earlier_secret().ok_or(error));
         needs.map_err(|error| RepoError::decoding(format_args!("tree {id}"), error))
     }
 
@@ -302,7 +310,7 @@ impl TreeReader {
     #[env::boxed]
     pub async fn find(&self, directory: Directory, path: &[Blob]) -> Result<Option<Entry>, RepoError> {
         let mut directory = directory;
-        let mut found = None;
+        let mut deepest_entry = None;
         for name in path {
             let mut entry = self.entry(directory.clone(), name).await?;
             // A path that starts with a Windows drive may be typed in any case.
@@ -316,22 +324,24 @@ impl TreeReader {
                 // There is nothing below it.
                 _ => Directory::new(),
             };
-            found = Some(entry);
+            deepest_entry = Some(entry);
         }
-        Ok(found)
+        Ok(deepest_entry)
     }
 
     /// The entry of this name in a directory: only the nodes that lead to it are read.
     async fn entry(&self, directory: Directory, name: &Blob) -> Result<Option<Entry>, RepoError> {
         let mut branches = directory;
         loop {
-            let at = branches.partition_point(|branch| branch.first <= *name);
-            let Some(branch) = at.checked_sub(1).and_then(|at| branches.get(at)) else { return Ok(None) };
+            let position = branches.partition_point(|branch| branch.first <= *name);
+            let Some(branch) = position.checked_sub(1).and_then(|position| branches.get(position)) else {
+                return Ok(None);
+            };
             match self.names_alone(branch).await? {
-                Names::Branches(below) => branches = below,
+                Names::Branches(children) => branches = children,
                 Names::Entries(mut entries) => {
-                    let found = entries.binary_search_by(|entry| entry.name.cmp(name));
-                    return Ok(found.ok().map(|at| entries.swap_remove(at)));
+                    let search_result = entries.binary_search_by(|entry| entry.name.cmp(name));
+                    return Ok(search_result.ok().map(|position| entries.swap_remove(position)));
                 }
             }
         }
@@ -339,8 +349,8 @@ impl TreeReader {
 }
 
 /// Verifies stored bytes without a key.
-pub(super) fn check_id(id: &ChunkId, sealed: &[u8]) -> Result<(), RepoError> {
-    if chunk::id_of(sealed) == *id {
+pub(super) fn check_id(id: &ChunkId, encrypted: &[u8]) -> Result<(), RepoError> {
+    if chunk::id_of(encrypted) == *id {
         Ok(())
     } else {
         Err(RepoError::corrupt(format!("the bytes of chunk {id} do not match its id")))

@@ -59,8 +59,8 @@ impl Walk {
             if parent == path {
                 break;
             }
-            let found = trees.find(directory, std::slice::from_ref(&name)).await?;
-            let Some(Entry { what: What::Directory { content }, .. }) = found else { break };
+            let child = trees.find(directory, std::slice::from_ref(&name)).await?;
+            let Some(Entry { what: What::Directory { content }, .. }) = child else { break };
             directory = content;
         }
         Ok(Self { stack })
@@ -69,14 +69,14 @@ impl Walk {
     /// Returns the next event, or `None` at the end.
     pub async fn next(&mut self, trees: &TreeReader) -> Result<Option<Event>, RepoError> {
         let depth = self.stack.len();
-        let Some(level) = self.stack.last_mut() else { return Ok(None) };
-        let next = match &mut level.stream {
+        let Some(frame) = self.stack.last_mut() else { return Ok(None) };
+        let next = match &mut frame.stream {
             Some(stream) => stream.next(trees).await,
             None => Ok(None),
         };
         match next {
             Ok(Some(entry)) => {
-                let path = paths::join(&level.path, &entry.name);
+                let path = paths::join(&frame.path, &entry.name);
                 let What::Directory { content } = &entry.what else { return Ok(Some(Event::Other(path, entry))) };
                 if depth >= limits::TREE_DEPTH_MAX {
                     let error = RepoError::corrupt("directories are nested deeper than the format allows");
@@ -87,18 +87,18 @@ impl Walk {
                 Ok(Some(Event::Enter(path, entry)))
             }
             Ok(None) => {
-                if level.stream.take().is_some_and(|stream| stream.has_withheld) {
-                    return Ok(Some(Event::Withheld(level.path.clone())));
+                if frame.stream.take().is_some_and(|stream| stream.has_withheld) {
+                    return Ok(Some(Event::Withheld(frame.path.clone())));
                 }
                 let ended = self.stack.pop();
                 // The starting directory had no `Enter`, so it gets no `Leave`.
                 if self.stack.is_empty() {
                     return Ok(None);
                 }
-                Ok(ended.map(|level| Event::Leave(level.path)))
+                Ok(ended.map(|frame| Event::Leave(frame.path)))
             }
             Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => {
-                Ok(Some(Event::Damaged(level.path.clone(), error)))
+                Ok(Some(Event::Damaged(frame.path.clone(), error)))
             }
             Err(error) => Err(error),
         }
@@ -106,8 +106,8 @@ impl Walk {
 
     /// Does not go into the directory that was entered last.
     pub fn skip(&mut self) {
-        if let Some(level) = self.stack.last_mut() {
-            level.stream = None;
+        if let Some(frame) = self.stack.last_mut() {
+            frame.stream = None;
         }
     }
 }

@@ -42,15 +42,19 @@ struct Known {
 }
 
 impl Known {
-    /// Maps stored owners to this machine's ids by their names. `number` looks up the local id of a name, and `name`
-    /// the local name of an id. Nothing is mapped to or from root.
-    fn here(owners: &[Owner], number: impl Fn(&OsStr) -> Option<u32>, name: impl Fn(u32) -> Option<OsString>) -> Self {
+    /// Maps stored owners to this machine's ids by their names. `local_id_of` looks up the local id of a name, and
+    /// `local_name_of` the local name of an id. Nothing is mapped to or from root.
+    fn here(
+        owners: &[Owner],
+        local_id_of: impl Fn(&OsStr) -> Option<u32>,
+        local_name_of: impl Fn(u32) -> Option<OsString>,
+    ) -> Self {
         let mut mapping = Self::default();
         for Owner { id, name: stored_name } in owners.iter().filter(|owner| owner.id != 0) {
-            match number(OsStr::from_bytes(&stored_name.0)) {
+            match local_id_of(OsStr::from_bytes(&stored_name.0)) {
                 Some(local_id) if local_id == *id => {}
                 Some(local_id) if local_id != 0 => _ = mapping.moved.insert(*id, local_id),
-                _ if name(*id).is_some() => _ = mapping.others.insert(*id),
+                _ if local_name_of(*id).is_some() => _ = mapping.others.insert(*id),
                 _ => {}
             }
         }

@@ -20,22 +20,23 @@ use crate::{
 pub async fn restore(
     context: &Context,
     (view, snapshot): (&View, &Snapshot),
-    job: &RestoreJob,
+    run: &RestoreJob,
     owners: &Owners,
     prepared: &mut Prepared,
     is_single_file: bool,
 ) -> Result<RestoreOutcome, RepoError> {
-    let start = job.path.as_deref().unwrap_or(Path::new("/"));
+    let start = run.path.as_deref().unwrap_or(Path::new("/"));
     let rights = prepared.rights;
     // The last created directory is the target, so pair them with their paths from the inside out.
-    let created: Vec<_> = std::mem::take(&mut prepared.created).into_iter().rev().zip(job.target.ancestors()).collect();
+    let created: Vec<_> = std::mem::take(&mut prepared.created).into_iter().rev().zip(run.target.ancestors()).collect();
     let mut outcome = RestoreOutcome::default();
 
     for (directory, path) in created.into_iter().rev() {
-        let is_target = path == job.target;
+        let is_target = path == run.target;
         let candidates_max = if is_target { usize::from(is_single_file) } else { usize::MAX };
-        let mut parents = start.ancestors().skip(1).take(candidates_max);
-        let Some(parent) = parents.find(|parent| parent.parent().is_some() && path.ends_with(below_root(parent)))
+        let mut stored_parents = start.ancestors().skip(1).take(candidates_max);
+        let Some(stored_parent) = stored_parents
+            .find(|stored_parent| stored_parent.parent().is_some() && path.ends_with(below_root(stored_parent)))
         else {
             if !is_target {
                 context.run(move || open_to_all(&*directory)).await;
@@ -43,7 +44,7 @@ pub async fn restore(
             continue;
         };
 
-        let mut entry = view.lookup(snapshot, parent).await?;
+        let mut entry = view.lookup(snapshot, stored_parent).await?;
         owners.adapt(&mut entry);
         let mut wanted = rights.attributes(Kind::Directory, &entry.attributes, 0, entry.xattrs, &mut outcome.left);
         if rights.all {
@@ -53,18 +54,18 @@ pub async fn restore(
             // The restore has yet to write below it.
             wanted.mode |= 0o700;
         }
-        let set = context.run(move || directory.set_attributes(&wanted)).await;
-        outcome.attributes_set(path, set);
+        let attributes_result = context.run(move || directory.set_attributes(&wanted)).await;
+        outcome.attributes_set(path, attributes_result);
     }
     Ok(outcome)
 }
 
 /// Lets the owners of the restored files pass through a directory. Some file systems have no modes.
-fn open_to_all(made: &dyn Directory) {
-    if let (Ok(found), Ok(xattrs)) = (made.metadata(), made.xattrs()) {
-        let kind = found.kind;
-        let mode = 0o755 | found.mode & SETGID;
-        let mtime = found.mtime;
-        let _ = made.set_attributes(&Attributes { kind, mode, owner: None, group: None, mtime, xattrs, flags: 0 });
+fn open_to_all(directory: &dyn Directory) {
+    if let (Ok(metadata), Ok(xattrs)) = (directory.metadata(), directory.xattrs()) {
+        let kind = metadata.kind;
+        let mode = 0o755 | metadata.mode & SETGID;
+        let mtime = metadata.mtime;
+        let _ = directory.set_attributes(&Attributes { kind, mode, owner: None, group: None, mtime, xattrs, flags: 0 });
     }
 }

@@ -30,11 +30,11 @@ pub struct Left {
 }
 
 impl Left {
-    pub(in crate::restore) fn merge(&mut self, more: Self) {
-        self.owners += more.owners;
-        self.set_ids += more.set_ids;
-        self.xattrs += more.xattrs;
-        self.locks += more.locks;
+    pub(in crate::restore) fn merge(&mut self, other: Self) {
+        self.owners += other.owners;
+        self.set_ids += other.set_ids;
+        self.xattrs += other.xattrs;
+        self.locks += other.locks;
     }
 }
 
@@ -66,7 +66,7 @@ impl Rights {
         gid == self.own.1 || self.groups.contains(&gid)
     }
 
-    /// Returns the attributes that this process may set, and counts the others in `left`. The flags are those of the
+    /// Returns the attributes that this process may set, and counts the others in `skipped`. The flags are those of the
     /// target's system.
     pub fn attributes(
         &self,
@@ -74,7 +74,7 @@ impl Rights {
         attributes: &Attributes,
         flags: u32,
         mut xattrs: Vec<Xattr>,
-        left: &mut Left,
+        skipped: &mut Left,
     ) -> files::Attributes {
         let Attributes { mut mode, uid, gid, mtime, .. } = *attributes;
         let (uid, gid) = if self.platform.has_owners() { (uid, gid) } else { self.own };
@@ -95,23 +95,23 @@ impl Rights {
         }
 
         // Without root's privileges, the owner, the locks and some extended attributes cannot be set.
-        left.locks += u64::from(flags & LOCKS != 0);
+        skipped.locks += u64::from(flags & LOCKS != 0);
         let keeps_user = uid == self.own.0;
-        let keeps_both = keeps_user && self.is_member(gid);
-        left.owners += u64::from(!keeps_both);
-        let before = mode;
+        let keeps_user_and_group = keeps_user && self.is_member(gid);
+        skipped.owners += u64::from(!keeps_user_and_group);
+        let stored_mode = mode;
         // The file gets another owner, whose privileges it must not grant.
         if kind == Kind::File && !keeps_user {
             mode &= !SETUID;
         }
-        if kind == Kind::File && !keeps_both {
+        if kind == Kind::File && !keeps_user_and_group {
             mode &= !SETGID;
         }
-        left.set_ids += u64::from(mode != before);
+        skipped.set_ids += u64::from(mode != stored_mode);
 
-        let count = xattrs.len();
+        let stored_xattr_count = xattrs.len();
         xattrs.retain(|xattr| self.may_set(&xattr.name));
-        left.xattrs += (count - xattrs.len()) as u64;
+        skipped.xattrs += (stored_xattr_count - xattrs.len()) as u64;
         let group = self.platform.has_owners().then_some(gid);
         files::Attributes { kind, mode, owner: None, group, mtime, xattrs, flags: flags & !LOCKS }
     }

@@ -136,7 +136,7 @@ impl Examiner {
 
     /// Whether a path of the snapshot is a source or lies in one.
     pub fn is_in_source(&self, path: &Path) -> bool {
-        path.ancestors().any(|above| self.scope.sources.contains(above))
+        path.ancestors().any(|ancestor| self.scope.sources.contains(ancestor))
     }
 
     /// The names of the ignore files that count in a directory of the snapshot.
@@ -147,17 +147,17 @@ impl Examiner {
     /// Applies the rules of a directory between the source and the start, as a walk from the source would. Its present
     /// ignore files and markers count as well, as far as the target has the same parents as the start.
     pub fn pass_through(mut self, path: &Path, stored: &Stored) -> Self {
-        let mut above = std::mem::take(&mut self.above);
+        let mut rules = std::mem::take(&mut self.above);
         if self.scope.sources.contains(path) {
-            above.enter_source(path);
+            rules.enter_source(path);
         }
-        let below = self.scope.start.strip_prefix(path).unwrap_or(path);
-        let directory = target::parent(&*self.files, &self.plan.target, below);
-        let has = |name: &OsStr| directory.as_deref().is_some_and(|directory| has_entry(directory, name));
-        above.hold = above.hold.take().or_else(|| self.marked(path, has));
-        self.add_ignore_files(&mut above, path, directory.as_deref(), Some(stored));
-        let next: PathBuf = path.iter().chain(below.iter().take(1)).collect();
-        self.above = Inherited { hold: self.hold_at(&above, &next, true), ..above };
+        let path_to_start = self.scope.start.strip_prefix(path).unwrap_or(path);
+        let directory = target::parent(&*self.files, &self.plan.target, path_to_start);
+        let has_name = |name: &OsStr| directory.as_deref().is_some_and(|directory| has_entry(directory, name));
+        rules.hold = rules.hold.take().or_else(|| self.marked(path, has_name));
+        self.add_ignore_files(&mut rules, path, directory.as_deref(), Some(stored));
+        let next_path: PathBuf = path.iter().chain(path_to_start.iter().take(1)).collect();
+        self.above = Inherited { hold: self.hold_at(&rules, &next_path, true), ..rules };
         self
     }
 
@@ -166,10 +166,10 @@ impl Examiner {
         self.scope.replay.marker(path, has).map(|name| format!("{} excludes the directory", name.to_string_lossy()))
     }
 
-    /// The reason why nothing is deleted at or below an entry of the directory that passes on `above`.
-    fn hold_at(&self, above: &Inherited, path: &Path, is_dir: bool) -> Option<String> {
-        let excluded = |source: &Path| self.scope.replay.exclusion(source, &above.ignore_files, path, is_dir);
-        above.hold.clone().or_else(|| above.source.as_deref().and_then(excluded))
+    /// The reason why nothing is deleted at or below an entry of the directory that passes on `rules`.
+    fn hold_at(&self, rules: &Inherited, path: &Path, is_dir: bool) -> Option<String> {
+        let excluded = |source: &Path| self.scope.replay.exclusion(source, &rules.ignore_files, path, is_dir);
+        rules.hold.clone().or_else(|| rules.source.as_deref().and_then(excluded))
     }
 
     /// Opens the target, for which the snapshot has `stored`, and walks on.
@@ -178,9 +178,9 @@ impl Examiner {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok((self, None)),
             opened => opened?,
         };
-        let found = directory.metadata()?;
-        self.plan.identity = (found.device, found.inode);
-        let inherited = Inherited { device: found.device, ..std::mem::take(&mut self.above) };
+        let metadata = directory.metadata()?;
+        self.plan.identity = (metadata.device, metadata.inode);
+        let inherited = Inherited { device: metadata.device, ..std::mem::take(&mut self.above) };
         self.push(directory, PathBuf::new(), inherited, false);
         Ok(self.resume(stored))
     }
@@ -200,10 +200,12 @@ impl Examiner {
             let relative = frame.relative.join(&name);
             let subdirectory = self.apply(&mut frame, name, decision);
             self.stack.push(frame);
-            if let Some(Subdirectory { directory, identity, inherited, entry, is_doomed }) = subdirectory {
+            if let Some(Subdirectory { directory, identity, inherited, entry, is_doomed: will_be_removed }) =
+                subdirectory
+            {
                 let name = relative.file_name().unwrap_or_default().into();
                 let path = self.in_snapshot(&relative);
-                self.push(directory, relative, inherited, is_doomed);
+                self.push(directory, relative, inherited, will_be_removed);
                 self.plan.steps.push(Step::Enter(name, identity));
                 match entry {
                     Some(entry) => return (self, Some((path, *entry))),
@@ -232,7 +234,7 @@ impl Examiner {
         self.plan.target.iter().chain(relative).collect()
     }
 
-    fn push(&mut self, directory: Arc<dyn Directory>, relative: PathBuf, inherited: Inherited, is_doomed: bool) {
+    fn push(&mut self, directory: Arc<dyn Directory>, relative: PathBuf, inherited: Inherited, will_be_removed: bool) {
         let spared_before = self.plan.spared;
         let steps_before = self.plan.steps.len();
         self.stack.push(Frame {
@@ -247,7 +249,7 @@ impl Examiner {
             removed: Vec::new(),
             spared_before,
             steps_before,
-            is_doomed,
+            is_doomed: will_be_removed,
         });
     }
 
@@ -272,16 +274,16 @@ impl Examiner {
         frame.names.sort();
 
         let is_listed = frame.inherited.source.is_some();
-        let own = own_directories::recognize(&*frame.directory, is_listed.then_some(&frame.names));
-        let marked = self.marked(&path, |name| is_listed && frame.names.has(name));
+        let own_directory_reason = own_directories::recognize(&*frame.directory, is_listed.then_some(&frame.names));
+        let marker_reason = self.marked(&path, |name| is_listed && frame.names.has(name));
         // A marker spares the whole directory only if the snapshot lacks it.
-        let new_directory_reason = if stored.is_none() { marked.clone() } else { None };
-        if let Some(reason) = own.map(String::from).or(new_directory_reason) {
+        let new_directory_reason = if stored.is_none() { marker_reason.clone() } else { None };
+        if let Some(reason) = own_directory_reason.map(String::from).or(new_directory_reason) {
             self.plan.spare(self.in_target(&frame.relative), reason);
             frame.names = Names::default();
             frame.is_doomed = false;
         } else if is_listed {
-            frame.inherited.hold = frame.inherited.hold.take().or(marked);
+            frame.inherited.hold = frame.inherited.hold.take().or(marker_reason);
             self.add_ignore_files(&mut frame.inherited, &path, Some(&*frame.directory), stored.as_ref());
             frame.hold = stored.as_ref().and_then(|stored| reason_to_keep(&frame, stored, is_source));
         }
@@ -290,27 +292,27 @@ impl Examiner {
         self.stack.push(frame);
     }
 
-    /// Adds a directory's ignore files to `to`, both the `stored` ones and those `present` in the target. If one cannot
-    /// be read, nothing is deleted at or below the directory.
+    /// Adds a directory's ignore files to `rules`, both the `stored` ones and those `present` in the target. If one
+    /// cannot be read, nothing is deleted at or below the directory.
     fn add_ignore_files(
         &self,
-        to: &mut Inherited,
+        rules: &mut Inherited,
         path: &Path,
         present: Option<&dyn Directory>,
         stored: Option<&Stored>,
     ) {
         let mut are_all_read = true;
         for (name, bytes) in stored.iter().flat_map(|stored| &stored.ignore_files) {
-            are_all_read &= to.ignore_files.add(path, name, bytes).is_ok();
+            are_all_read &= rules.ignore_files.add(path, name, bytes).is_ok();
         }
         if let Some(directory) = present {
             for name in self.ignore_file_names(path) {
-                let read = to.ignore_files.read(path, &name, directory);
+                let read = rules.ignore_files.read(path, &name, directory);
                 are_all_read &= read.err().is_none_or(|error| error.kind() == io::ErrorKind::NotFound);
             }
         }
         if !are_all_read {
-            to.hold = Some(UNREADABLE_RULES.into());
+            rules.hold = Some(UNREADABLE_RULES.into());
         }
     }
 
@@ -326,49 +328,49 @@ impl Examiner {
         let relative = frame.relative.join(name);
         let valid_name = Name::new(name)?;
         let path = self.in_snapshot(&relative);
-        let above = &frame.inherited;
+        let rules = &frame.inherited;
         // The cached attributes do not touch a mount that hangs.
         let cached = frame.directory.stat_cached(valid_name)?;
         let is_dir = cached.kind == Kind::Directory;
-        let (verdict, is_chosen) = self.scope.chooser.evaluate(&relative, is_dir, above.is_chosen);
+        let (verdict, is_included) = self.scope.chooser.evaluate(&relative, is_dir, rules.is_chosen);
         if verdict == Verdict::Out || entry.is_some() && !is_dir {
             return Ok(Decision::Ignore);
         }
 
-        let mut following = self.scope.sources.range::<Path, _>((Bound::Included(&*path), Bound::Unbounded));
-        let leads_to_source = entry.is_some() && following.next().is_some_and(|source| source.starts_with(&path));
-        let is_mount = is_dir && cached.device != above.device || self.scope.mount_points.contains(&relative);
+        let mut later_sources = self.scope.sources.range::<Path, _>((Bound::Included(&*path), Bound::Unbounded));
+        let leads_to_source = entry.is_some() && later_sources.next().is_some_and(|source| source.starts_with(&path));
+        let is_mount = is_dir && cached.device != rules.device || self.scope.mount_points.contains(&relative);
         if is_mount && !leads_to_source {
             return Ok(Decision::Spare(OTHER_FILE_SYSTEM.into()));
         }
-        let found = frame.directory.stat(valid_name)?;
-        if self.scope.data_dirs.find(&found).is_some() {
+        let metadata = frame.directory.stat(valid_name)?;
+        if self.scope.data_dirs.find(&metadata).is_some() {
             return Ok(Decision::Spare("it is the data directory in use".into()));
         }
 
-        let mut hold = self.hold_at(above, &path, is_dir);
+        let mut spare_reason = self.hold_at(rules, &path, is_dir);
         // The snapshot lacks this name. It is deleted only if the backup would have stored it.
         if entry.is_none() {
             let omitted = frame.stored.as_ref().and_then(|stored| stored.omitted.as_ref());
             let reason = if omitted.is_some_and(|omitted| omitted.contains(&Omissions::digest(name.as_bytes()))) {
                 Some("the backup excluded it or could not read it")
-            } else if self.scope.replay.is_too_large(&path, &found) {
+            } else if self.scope.replay.is_too_large(&path, &metadata) {
                 Some("it exceeds the backup's size limit")
             } else if self.is_journal_of_kept_database(frame, &relative) {
                 Some("it is the journal of a database that the restore may keep")
             } else {
                 frame.hold
             };
-            if let Some(reason) = hold.or(reason.map(String::from)) {
+            if let Some(reason) = spare_reason.or(reason.map(String::from)) {
                 return Ok(Decision::Spare(reason));
             }
-            if self.files.system() != System::Linux && is_never_stored(&*frame.directory, valid_name, found.kind) {
+            if self.files.system() != System::Linux && is_never_stored(&*frame.directory, valid_name, metadata.kind) {
                 return Ok(Decision::Spare("a backup stores neither cloud-only files nor links of this kind".into()));
             }
             if !is_dir {
-                return Ok(Decision::Remove(Fingerprint::of(&found)));
+                return Ok(Decision::Remove(Fingerprint::of(&metadata)));
             }
-            hold = None;
+            spare_reason = None;
         }
 
         if self.stack.len() >= limits::TREE_DEPTH_MAX - 1 || path.as_os_str().len() > limits::PATH_BYTES_MAX {
@@ -377,20 +379,26 @@ impl Examiner {
         let directory = frame.directory.directory(valid_name)?;
         // Opening it may have mounted something.
         let Metadata { device, inode, .. } = directory.metadata()?;
-        if device != above.device && !leads_to_source {
+        if device != rules.device && !leads_to_source {
             return Ok(Decision::Spare(OTHER_FILE_SYSTEM.into()));
         }
-        if is_mount || device != above.device {
+        if is_mount || device != rules.device {
             if !entry.as_ref().is_some_and(|entry| self.scope.stored_mounts.was_mounted(&path, entry, inode)) {
                 return Ok(Decision::Spare(MAYBE_UNMOUNTED.into()));
             }
             // It only leads to a source. If it is one, the reason ends there.
-            hold = hold.or(Some("it is on another file system".into()));
+            spare_reason = spare_reason.or(Some("it is on another file system".into()));
         }
 
-        let inherited = Inherited { device, hold, is_chosen, ..above.clone() };
-        let is_doomed = entry.is_none() && verdict == Verdict::In;
-        Ok(Decision::Enter(Subdirectory { directory, identity: (device, inode), inherited, entry, is_doomed }))
+        let inherited = Inherited { device, hold: spare_reason, is_chosen: is_included, ..rules.clone() };
+        let will_be_removed = entry.is_none() && verdict == Verdict::In;
+        Ok(Decision::Enter(Subdirectory {
+            directory,
+            identity: (device, inode),
+            inherited,
+            entry,
+            is_doomed: will_be_removed,
+        }))
     }
 
     /// Whether a name is the journal of a database that may be neither removed nor replaced. Deleting it would lose
@@ -410,16 +418,16 @@ impl Examiner {
     fn apply(&mut self, frame: &mut Frame, name: OsString, decision: io::Result<Decision>) -> Option<Subdirectory> {
         match decision {
             Ok(Decision::Enter(subdirectory)) => return Some(subdirectory),
-            Ok(Decision::Remove(file))
+            Ok(Decision::Remove(fingerprint))
                 if self.ignore_file_names(&self.in_snapshot(&frame.relative)).contains(&name) =>
             {
-                frame.deferred.push((name, file));
+                frame.deferred.push((name, fingerprint));
             }
-            Ok(Decision::Remove(file)) => {
+            Ok(Decision::Remove(fingerprint)) => {
                 // The names are sorted, so a database comes before its journals.
                 frame.removed.retain(|removed| name.as_bytes().starts_with(removed.as_bytes()));
                 frame.removed.push(name.clone());
-                self.plan.steps.push(Step::Remove(name, file));
+                self.plan.steps.push(Step::Remove(name, fingerprint));
             }
             Ok(Decision::Spare(reason)) => {
                 self.plan.spare(self.in_target(&frame.relative.join(name)), reason);
@@ -447,11 +455,11 @@ impl Examiner {
     /// stays keeps its parent too.
     fn leave(&mut self, mut frame: Frame) {
         let has_spared = self.plan.spared > frame.spared_before;
-        for (name, file) in std::mem::take(&mut frame.deferred) {
+        for (name, fingerprint) in std::mem::take(&mut frame.deferred) {
             if has_spared {
                 self.plan.spare(self.in_target(&frame.relative.join(name)), "it may exclude files that are kept")
             } else {
-                self.plan.steps.push(Step::Remove(name, file))
+                self.plan.steps.push(Step::Remove(name, fingerprint))
             }
         }
         let Some(parent) = self.stack.last_mut() else { return };

@@ -58,12 +58,12 @@ impl DeletionPlan {
             return Ok(outcome);
         }
 
-        let open = |opened, identity, path: &PathBuf, problems: &mut Problems| {
+        let open_or_report = |opened, identity, path: &PathBuf, problems: &mut Problems| {
             Open::new(opened, identity).inspect_err(|error| problems.add(path, error.to_string())).ok()
         };
         let mut path = self.target;
         // A directory that could not be opened is `None`, and the steps in it are skipped.
-        let mut stack = vec![open(files.directory(&path), self.identity, &path, &mut outcome.problems)];
+        let mut stack = vec![open_or_report(files.directory(&path), self.identity, &path, &mut outcome.problems)];
 
         for step in self.steps {
             if cancel.is_cancelled() {
@@ -74,7 +74,8 @@ impl DeletionPlan {
                     path.push(&name);
                     let parent = stack.last().and_then(Option::as_ref);
                     let opened = parent.map(|parent| parent.directory.directory(Name::new(&name)?));
-                    stack.push(opened.and_then(|opened| open(opened, identity, &path, &mut outcome.problems)));
+                    stack
+                        .push(opened.and_then(|opened| open_or_report(opened, identity, &path, &mut outcome.problems)));
                     continue;
                 }
                 Step::Remove(name, file) => (name, Some(file)),
@@ -112,20 +113,20 @@ struct Open {
 impl Open {
     fn new(opened: io::Result<Arc<dyn Directory>>, identity: (u64, u64)) -> io::Result<Self> {
         let directory = opened?;
-        let before = directory.metadata()?;
-        if (before.device, before.inode) != identity {
+        let original_metadata = directory.metadata()?;
+        if (original_metadata.device, original_metadata.inode) != identity {
             return Err(changed());
         }
-        Ok(Self { directory, before, unlocked: None, is_changed: false })
+        Ok(Self { directory, before: original_metadata, unlocked: None, is_changed: false })
     }
 
     /// Removes a file with this fingerprint, or else an empty directory.
-    fn remove(&mut self, name: &OsStr, file: Option<&Fingerprint>) -> io::Result<()> {
+    fn remove(&mut self, name: &OsStr, expected: Option<&Fingerprint>) -> io::Result<()> {
         let name = Name::new(name)?;
-        let found = Fingerprint::of(&self.directory.stat(name)?);
-        let has_changed = match file {
-            Some(file) => *file != found,
-            None => found.kind != Kind::Directory,
+        let current = Fingerprint::of(&self.directory.stat(name)?);
+        let has_changed = match expected {
+            Some(expected) => *expected != current,
+            None => current.kind != Kind::Directory,
         };
         if has_changed {
             return Err(changed());

@@ -93,8 +93,14 @@ struct Fingerprint {
 }
 
 impl Fingerprint {
-    fn of(found: &Metadata) -> Self {
-        Self { kind: found.kind, device: found.device, inode: found.inode, len: found.len, mtime: found.mtime }
+    fn of(metadata: &Metadata) -> Self {
+        Self {
+            kind: metadata.kind,
+            device: metadata.device,
+            inode: metadata.inode,
+            len: metadata.len,
+            mtime: metadata.mtime,
+        }
     }
 
     fn bytes(&self) -> u64 {
@@ -110,9 +116,9 @@ impl DeletionPlan {
         for step in &self.steps {
             match step {
                 Step::Enter(name, _) => path.push(name),
-                Step::Remove(name, file) => {
+                Step::Remove(name, fingerprint) => {
                     visit(&path.join(name), false);
-                    outcome.add(file.bytes());
+                    outcome.add(fingerprint.bytes());
                 }
                 Step::Leave { remove } => {
                     if *remove {
@@ -155,45 +161,45 @@ impl DeletionPlan {
     }
 }
 
-/// Finds what is to be deleted after the restore `job`, and changes nothing. `mount_points` are relative to the target:
+/// Finds what is to be deleted after the restore `run`, and changes nothing. `mount_points` are relative to the target:
 /// a bind mount cannot be recognized by its device.
 #[env::boxed]
 pub async fn plan_deletion(
     context: Context,
-    job: RestoreJob,
+    run: RestoreJob,
     mount_points: BTreeSet<PathBuf>,
 ) -> Result<DeletionPlan, RepoError> {
-    let cancel = job.cancel.clone();
-    let planned = cancel.run_until_cancelled(Box::pin(plan(context, job, mount_points))).await;
+    let cancel = run.cancel.clone();
+    let planned = cancel.run_until_cancelled(Box::pin(plan(context, run, mount_points))).await;
     planned.unwrap_or_else(|| Err(RepoError::cancelled()))
 }
 
 async fn plan(
     context: Context,
-    mut job: RestoreJob,
+    mut run: RestoreJob,
     mount_points: BTreeSet<PathBuf>,
 ) -> Result<DeletionPlan, RepoError> {
-    let view = Arc::new(View::new(context.clone(), job.segments.clone()));
-    let snapshot = view.snapshot(job.snapshot).await?;
+    let view = Arc::new(View::new(context.clone(), run.segments.clone()));
+    let snapshot = view.snapshot(run.snapshot).await?;
     let rules = rules_of(&snapshot, context.keys.excerpt.is_some())?;
     let system = context.files.system();
-    if Platform::new(&snapshot.manifest, job.path.as_deref(), system).has_drives {
+    if Platform::new(&snapshot.manifest, run.path.as_deref(), system).has_drives {
         return Err(RepoError::invalid(
             "--delete cannot be used with the root of a Windows snapshot. Nothing was changed. Name a directory in it, \
              as in latest:C:\\Users",
         ));
     }
 
-    Box::pin(respell(&view, &snapshot, &mut job)).await?;
-    let typed_target = job.target.clone();
+    Box::pin(respell(&view, &snapshot, &mut run)).await?;
+    let typed_target = run.target.clone();
     if system.ignores_case() {
         // The guards compare the target's path with paths of the snapshot.
         let files = context.files.clone();
-        let typed = job.target.clone();
-        job.target = context.run(move || on_disk_spelling(&*files, &typed)).await;
+        let typed = run.target.clone();
+        run.target = context.run(move || on_disk_spelling(&*files, &typed)).await;
     }
 
-    let start: PathBuf = job.path.as_deref().unwrap_or(Path::new("/")).components().collect();
+    let start: PathBuf = run.path.as_deref().unwrap_or(Path::new("/")).components().collect();
     let entry = view.lookup(&snapshot, &start).await?;
     if !matches!(entry.what, What::Directory { .. }) {
         return Err(RepoError::invalid(format!("--delete needs a directory, and {} is not one", start.display())));
@@ -202,18 +208,18 @@ async fn plan(
     let all_sources = snapshot.manifest.paths.iter().map(|path| PathBuf::from(paths::os(path)));
     let overlaps_start = |source: &PathBuf| source.starts_with(&start) || start.starts_with(source);
     let sources: BTreeSet<PathBuf> = all_sources.filter(overlaps_start).collect();
-    let chooser = Chooser::new(&job.options.selection, Some(&start), &job.target, system.ignores_case())?;
+    let selector = Chooser::new(&run.options.selection, Some(&start), &run.target, system.ignores_case())?;
     let files = context.files.clone();
-    let target = job.target.clone();
-    let data_dirs = job.options.data_dirs.clone();
-    let top = start.clone();
+    let target = run.target.clone();
+    let data_dirs = run.options.data_dirs.clone();
+    let scope_start = start.clone();
     let stored_mounts = StoredMounts::of(&snapshot.manifest);
     let mut counterparts = Vec::new();
-    for path in mounts::counterparts(&start, &entry, &job.target) {
+    for path in mounts::counterparts(&start, &entry, &run.target) {
         let stored = view.lookup(&snapshot, &path).await?;
         counterparts.push((path, stored));
     }
-    let may_keep = job.options.overwrite.may_keep();
+    let may_keep = run.options.overwrite.may_keep();
 
     // Check that the target is safe to delete in, and set up the planner. Both may block.
     let prepare = move || {
@@ -221,39 +227,48 @@ async fn plan(
         data_dirs.check_target(&*files, &target)?;
         own_directories::check_target(&*files, &target)?;
         stored_mounts.check_target(&*files, &target, mount_points.contains(Path::new("")), &counterparts)?;
-        let replay = Replay::new(&*files, sources.iter(), &rules)?;
+        let backup_rules = Replay::new(&*files, sources.iter(), &rules)?;
         let plan = DeletionPlan { target, typed_target, ..DeletionPlan::default() };
-        let scope = Scope { start: top, sources, replay, chooser, data_dirs, mount_points, stored_mounts, may_keep };
+        let scope = Scope {
+            start: scope_start,
+            sources,
+            replay: backup_rules,
+            chooser: selector,
+            data_dirs,
+            mount_points,
+            stored_mounts,
+            may_keep,
+        };
         Ok::<_, RepoError>(Examiner::new(files, scope, plan))
     };
-    let mut examiner = context.run(prepare).await?;
+    let mut planner = context.run(prepare).await?;
     let reader = StoredReader { view, cache: ChunkCache::new(CACHE_BYTES) };
 
     // The exclusions between the source and the start apply as well.
-    let mut above: Vec<&Path> = start.ancestors().skip(1).filter(|path| examiner.is_in_source(path)).collect();
-    while let Some(path) = above.pop() {
+    let mut ancestors: Vec<&Path> = start.ancestors().skip(1).filter(|path| planner.is_in_source(path)).collect();
+    while let Some(path) = ancestors.pop() {
         let entry = reader.view.lookup(&snapshot, path).await?;
-        let stored = reader.read(entry, examiner.ignore_file_names(path)).await?;
+        let stored = reader.read(entry, planner.ignore_file_names(path)).await?;
         let path = path.to_owned();
-        examiner = context.run(move || examiner.pass_through(&path, &stored)).await;
+        planner = context.run(move || planner.pass_through(&path, &stored)).await;
     }
 
-    let stored = reader.read(entry, examiner.ignore_file_names(&start)).await?;
+    let stored = reader.read(entry, planner.ignore_file_names(&start)).await?;
     let files = context.files.clone();
-    let path = job.target.clone();
-    let check = move || {
+    let path = run.target.clone();
+    let refuse_parent_target = move || {
         target::refuse_parent(&*files, &path, &start, |name| stored.entries.contains_key(name)).map(|()| stored)
     };
-    let stored = context.run(check).await?;
+    let stored = context.run(refuse_parent_target).await?;
 
     // The planner walks the target on a blocking thread, and returns whenever it needs a directory of the snapshot.
-    let unreadable = |error: io::Error| RepoError::invalid(format!("cannot open {}: {error}", job.target.display()));
-    let (mut examiner, mut next) = context.run(move || examiner.start(stored)).await.map_err(unreadable)?;
-    while let Some((path, entry)) = next {
-        let stored = reader.read(entry, examiner.ignore_file_names(&path)).await?;
-        (examiner, next) = context.run(move || examiner.resume(stored)).await;
+    let open_error = |error: io::Error| RepoError::invalid(format!("cannot open {}: {error}", run.target.display()));
+    let (mut planner, mut needed) = context.run(move || planner.start(stored)).await.map_err(open_error)?;
+    while let Some((path, entry)) = needed {
+        let stored = reader.read(entry, planner.ignore_file_names(&path)).await?;
+        (planner, needed) = context.run(move || planner.resume(stored)).await;
     }
-    examiner.finish()
+    planner.finish()
 }
 
 /// The rules of the backup that made a snapshot. Fails if the snapshot does not show what that backup left out.

@@ -39,30 +39,31 @@ impl StoredMounts {
 
     /// Refuses a target that is at or below a mount point which the snapshot does not show as mounted. Blocks.
     ///
-    /// `stored` is the result of [`counterparts`]. `is_listed` tells whether the mount table has the target itself.
+    /// `stored` is the result of [`counterparts`]. `is_in_mount_table` tells whether the mount table has the target
+    /// itself.
     pub fn check_target(
         &self,
         files: &dyn Files,
         target: &Path,
-        is_listed: bool,
+        is_in_mount_table: bool,
         stored: &[(PathBuf, Entry)],
     ) -> Result<(), RepoError> {
-        for (present, (path, entry)) in target.ancestors().zip(stored) {
-            let found = if present == target && is_listed {
-                files.directory(present).and_then(|directory| directory.metadata()).ok()
+        for (target_ancestor, (path, entry)) in target.ancestors().zip(stored) {
+            let mount = if target_ancestor == target && is_in_mount_table {
+                files.directory(target_ancestor).and_then(|directory| directory.metadata()).ok()
             } else {
                 // A directory on another device than its parent is a mount point.
-                files.stat(present).ok().filter(|found| {
-                    let parent = files.open_parent(present).and_then(|(parent, _)| parent.metadata());
-                    found.kind == Kind::Directory && parent.is_ok_and(|parent| parent.device != found.device)
+                files.stat(target_ancestor).ok().filter(|mount| {
+                    let parent = files.open_parent(target_ancestor).and_then(|(parent, _)| parent.metadata());
+                    mount.kind == Kind::Directory && parent.is_ok_and(|parent| parent.device != mount.device)
                 })
             };
 
-            if found.is_some_and(|found| !self.was_mounted(path, entry, found.inode)) {
+            if mount.is_some_and(|mount| !self.was_mounted(path, entry, mount.inode)) {
                 return Err(RepoError::invalid(format!(
                     "--delete cannot be used in {}: {MAYBE_UNMOUNTED}. Nothing was changed. Choose a snapshot that \
                      has the files of this file system, or restore without --delete",
-                    present.display()
+                    target_ancestor.display()
                 )));
             }
         }

@@ -11,12 +11,13 @@ use crate::{error::RepoError, paths};
 
 /// The reason why nothing in a directory may be deleted. Its sorted `names`, if known, save system calls.
 pub fn recognize(directory: &dyn Directory, names: Option<&Names>) -> Option<&'static str> {
-    let has = |name: &str, kind: Kind| {
+    let has_entry = |name: &str, kind: Kind| {
         names.is_none_or(|names| names.has(name.as_ref()))
-            && Name::new(name).and_then(|name| directory.stat(name)).is_ok_and(|found| found.kind == kind)
+            && Name::new(name).and_then(|name| directory.stat(name)).is_ok_and(|metadata| metadata.kind == kind)
     };
-    let has_files =
-        |key: &str, companions: &[&str]| has(key, Kind::File) && companions.iter().any(|name| has(name, Kind::File));
+    let has_files = |key: &str, companions: &[&str]| {
+        has_entry(key, Kind::File) && companions.iter().any(|name| has_entry(name, Kind::File))
+    };
     let is_marker = |name: &str| {
         let mut bytes = vec![0; limits::MARKER_BYTES_MAX];
         let read = Name::new(name).and_then(|name| directory.file(name)?.read(&mut bytes));
@@ -25,9 +26,11 @@ pub fn recognize(directory: &dyn Directory, names: Option<&Names>) -> Option<&'s
     // The built-in storage appends `=` to the name of each object.
     let markers = [MARKER.to_owned(), format!("{MARKER}=")];
 
-    if has("buckets", Kind::Directory) && has("drafts", Kind::Directory) || has("storage-id", Kind::File) {
+    if has_entry("buckets", Kind::Directory) && has_entry("drafts", Kind::Directory)
+        || has_entry("storage-id", Kind::File)
+    {
         Some("it belongs to a built-in storage")
-    } else if markers.iter().any(|name| has(name, Kind::File) && is_marker(name)) {
+    } else if markers.iter().any(|name| has_entry(name, Kind::File) && is_marker(name)) {
         Some("it belongs to a Nuthatch repository")
     } else if has_files(client_files::KEYS, &client_files::COMPANIONS)
         || has_files("identity", &["adoption-code", "cluster", "records"])
@@ -43,8 +46,8 @@ pub fn recognize(directory: &dyn Directory, names: Option<&Names>) -> Option<&'s
 /// Refuses a target that is such a directory or lies inside one.
 pub fn check_target(files: &dyn Files, target: &Path) -> Result<(), RepoError> {
     // Only parents are resolved, so a dummy name makes the target one of them.
-    let real = paths::resolve_parents(files, &target.join("_"));
-    match real.ancestors().skip(1).find_map(|path| recognize(&*files.directory(path).ok()?, None)) {
+    let resolved = paths::resolve_parents(files, &target.join("_"));
+    match resolved.ancestors().skip(1).find_map(|path| recognize(&*files.directory(path).ok()?, None)) {
         Some(reason) => Err(RepoError::invalid(format!(
             "--delete cannot be used in {}: {reason}. Nothing was changed",
             target.display()

@@ -22,26 +22,27 @@ pub fn refuse_parent(
     start: &Path,
     is_stored: impl Fn(&OsStr) -> bool,
 ) -> Result<(), RepoError> {
-    let identity = |path: &Path| files.directory(path).ok()?.metadata().ok().map(|found| (found.device, found.inode));
-    let Some(own) = identity(target) else { return Ok(()) };
+    let identity_of =
+        |path: &Path| files.directory(path).ok()?.metadata().ok().map(|metadata| (metadata.device, metadata.inode));
+    let Some(target_identity) = identity_of(target) else { return Ok(()) };
 
     // A restore of the root has put `/C:/Users` at `C/Users`.
     let restored = Path::new("/").join(paths::with_drive_directory(below_root(start)));
     for start in [start, &resolve(files, start), &restored] {
         for parent in start.ancestors().skip(1) {
             let below = paths::below(start, parent);
-            let meant = target.join(below);
+            let intended_target = target.join(below);
             // An example is /mnt/home for /home/ada, if /mnt/home/ada exists.
             let is_copy_of_parent = target.ends_with(below_root(parent))
                 && !target.ends_with(below_root(start))
                 && !below.iter().next().is_some_and(&is_stored)
-                && identity(&meant).is_some();
-            if is_copy_of_parent || identity(parent) == Some(own) {
+                && identity_of(&intended_target).is_some();
+            if is_copy_of_parent || identity_of(parent) == Some(target_identity) {
                 return Err(RepoError::invalid(format!(
                     "--delete cannot be used in {}: it is a parent of the restored directory, so everything else in it \
                      would be deleted. Nothing was changed. To restore in place, give {} as the destination",
                     target.display(),
-                    meant.display()
+                    intended_target.display()
                 )));
             }
         }
@@ -52,7 +53,7 @@ pub fn refuse_parent(
 /// The path of a directory without symbolic links.
 fn resolve(files: &dyn Files, directory: &Path) -> PathBuf {
     // Only parents are resolved, so a dummy name makes the directory one of them.
-    let mut real = paths::resolve_parents(files, &directory.join("_"));
-    real.pop();
-    real
+    let mut resolved = paths::resolve_parents(files, &directory.join("_"));
+    resolved.pop();
+    resolved
 }

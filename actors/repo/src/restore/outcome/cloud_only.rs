@@ -22,13 +22,13 @@ impl CloudOnlyItems {
         manifest: &Manifest,
         start: Option<&Entry>,
         target: &Path,
-        chooser: &Chooser,
+        selector: &Chooser,
     ) -> Self {
         if !manifest.locates_cloud_only() {
             return Self { count: manifest.not_stored().cloud_only, example: None };
         }
         let mut items = Self::default();
-        if chooser.is_within_paths(Path::new("")) {
+        if selector.is_within_paths(Path::new("")) {
             items.add(start.unwrap_or(&manifest.root), target);
         }
         items
@@ -41,8 +41,8 @@ impl CloudOnlyItems {
         }
     }
 
-    pub(in crate::restore) fn merge(&mut self, more: Self) {
-        self.count = self.count.saturating_add(more.count);
-        self.example = self.example.take().or(more.example);
+    pub(in crate::restore) fn merge(&mut self, other: Self) {
+        self.count = self.count.saturating_add(other.count);
+        self.example = self.example.take().or(other.example);
     }
 }

@@ -15,7 +15,7 @@ const EXAMPLES_MAX: usize = 3;
 pub struct Limitations {
     /// The entries that each one affects.
     pub affected: BTreeMap<Limitation, Affected>,
-    /// The entries for which one is an error. The finished job also has them at the end of its own problems.
+    /// The entries for which one is an error. The finished run also has them at the end of its own problems.
     pub problems: Problems,
 }
 
@@ -41,13 +41,13 @@ impl Limitations {
         }
     }
 
-    pub(in crate::restore) fn merge(&mut self, more: Self) {
-        for (limitation, added) in more.affected {
+    pub(in crate::restore) fn merge(&mut self, other: Self) {
+        for (limitation, added) in other.affected {
             let affected = self.affected.entry(limitation).or_default();
             affected.count += added.count;
             affected.examples.extend(added.examples);
             affected.examples.truncate(EXAMPLES_MAX);
         }
-        self.problems.merge(more.problems);
+        self.problems.merge(other.problems);
     }
 }

@@ -103,13 +103,13 @@ impl RestoreOutcome {
         self.problems.add(path, message);
     }
 
-    /// Records a failure other than one to write file content. `what` is the prefix of the message.
-    pub(super) fn failed(&mut self, path: &Path, error: &io::Error, what: &str) {
+    /// Records a failure other than one to write file content. `message_prefix` is the prefix of the message.
+    pub(super) fn failed(&mut self, path: &Path, error: &io::Error, message_prefix: &str) {
         let Some(unsupported) = Unsupported::of(error) else {
-            return self.refused(path, format!("{what}{error}"), error.kind());
+            return self.refused(path, format!("{message_prefix}{error}"), error.kind());
         };
         for limitation in &unsupported.limitations {
-            self.limitations.add(*limitation, path, &format!("{what}{limitation}"));
+            self.limitations.add(*limitation, path, &format!("{message_prefix}{limitation}"));
         }
         if let Some(attribute) = &unsupported.attribute {
             self.note_unsupported(path, attribute);
@@ -129,38 +129,38 @@ impl RestoreOutcome {
     }
 
     /// Adds the totals of another part of the same restore.
-    pub fn merge(&mut self, more: Self) {
-        self.has_excluded |= more.has_excluded;
-        self.no_room += more.no_room;
-        self.has_damage |= more.has_damage;
-        self.has_withheld |= more.has_withheld;
-        self.has_archived |= more.has_archived;
-        self.stale_journals.extend(more.stale_journals);
-        self.never_saved += more.never_saved;
-        self.cloud_only.merge(more.cloud_only);
-        self.older.merge(more.older);
-        self.torn_files.extend(more.torn_files);
-        self.renumbered += more.renumbered;
-        self.mistaken += more.mistaken;
-        self.has_accounts |= more.has_accounts;
-        self.ids_kept += more.ids_kept;
-        self.files += more.files;
-        self.unchanged += more.unchanged;
-        self.kept += more.kept;
-        self.kept_paths.extend(more.kept_paths);
+    pub fn merge(&mut self, other: Self) {
+        self.has_excluded |= other.has_excluded;
+        self.no_room += other.no_room;
+        self.has_damage |= other.has_damage;
+        self.has_withheld |= other.has_withheld;
+        self.has_archived |= other.has_archived;
+        self.stale_journals.extend(other.stale_journals);
+        self.never_saved += other.never_saved;
+        self.cloud_only.merge(other.cloud_only);
+        self.older.merge(other.older);
+        self.torn_files.extend(other.torn_files);
+        self.renumbered += other.renumbered;
+        self.mistaken += other.mistaken;
+        self.has_accounts |= other.has_accounts;
+        self.ids_kept += other.ids_kept;
+        self.files += other.files;
+        self.unchanged += other.unchanged;
+        self.kept += other.kept;
+        self.kept_paths.extend(other.kept_paths);
         self.kept_paths.truncate(protocol::limits::PROBLEMS_NAMED_MAX);
-        self.directories += more.directories;
-        self.others += more.others;
-        self.copied += more.copied;
-        self.bytes += more.bytes;
-        self.bytes_fetched += more.bytes_fetched;
-        self.skipped_data_dirs.extend(more.skipped_data_dirs);
-        self.unsupported += more.unsupported;
-        self.unsupported_example = self.unsupported_example.take().or(more.unsupported_example);
-        self.stores_no_owners |= more.stores_no_owners;
-        self.limitations.merge(more.limitations);
-        self.left.merge(more.left);
-        self.problems.merge(more.problems);
+        self.directories += other.directories;
+        self.others += other.others;
+        self.copied += other.copied;
+        self.bytes += other.bytes;
+        self.bytes_fetched += other.bytes_fetched;
+        self.skipped_data_dirs.extend(other.skipped_data_dirs);
+        self.unsupported += other.unsupported;
+        self.unsupported_example = self.unsupported_example.take().or(other.unsupported_example);
+        self.stores_no_owners |= other.stores_no_owners;
+        self.limitations.merge(other.limitations);
+        self.left.merge(other.left);
+        self.problems.merge(other.problems);
     }
 }
 

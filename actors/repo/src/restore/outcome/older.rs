@@ -18,7 +18,7 @@ pub struct OlderEntries {
 }
 
 impl OlderEntries {
-    /// Adds an entry that is restored to `path`, if it is older. The limit applies when a wave's entries are merged.
+    /// Adds an entry that is restored to `path`, if it is older. The limit applies when a batch's entries are merged.
     pub(in crate::restore) fn add(&mut self, entry: &Entry, path: &Path) {
         let Some(time) = entry.kept_from() else { return };
         self.files += u64::from(matches!(entry.what, What::File { .. }));
@@ -27,11 +27,11 @@ impl OlderEntries {
         }
     }
 
-    pub(in crate::restore) fn merge(&mut self, more: Self) {
-        self.files += more.files;
-        for (path, time) in more.named {
+    pub(in crate::restore) fn merge(&mut self, other: Self) {
+        self.files += other.files;
+        for (path, time) in other.named {
             let has_space = self.named.len() < limits::PROBLEMS_NAMED_MAX;
-            if has_space && !self.named.iter().rev().any(|named| stands_for(named, &path, time)) {
+            if has_space && !self.named.iter().rev().any(|listed| stands_for(listed, &path, time)) {
                 self.named.push((path, time));
             }
         }
@@ -39,6 +39,6 @@ impl OlderEntries {
 }
 
 /// Whether a listed entry covers `path` already, because it is at or above it and has the same time.
-fn stands_for((named, named_time): &(PathBuf, UnixMillis), path: &Path, time: UnixMillis) -> bool {
-    *named_time == time && path.starts_with(named)
+fn stands_for((listed, listed_time): &(PathBuf, UnixMillis), path: &Path, time: UnixMillis) -> bool {
+    *listed_time == time && path.starts_with(listed)
 }

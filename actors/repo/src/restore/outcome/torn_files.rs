@@ -8,19 +8,19 @@ use crate::{
 };
 
 /// The paths in the snapshot of the torn files that a restore from `start` selects.
-pub fn selected(problems: &[Problem], start: Option<&Path>, chooser: &Chooser) -> Vec<PathBuf> {
+pub fn selected(problems: &[Problem], start: Option<&Path>, selector: &Chooser) -> Vec<PathBuf> {
     let start = start.unwrap_or(Path::new("/")).to_string_lossy();
     let torn = problems.iter().filter(|problem| problem.is_torn()).map(|problem| PathBuf::from(&problem.path));
-    torn.filter(|path| path.strip_prefix(&*start).is_ok_and(|below| is_selected(below, chooser))).collect()
+    torn.filter(|path| path.strip_prefix(&*start).is_ok_and(|below| is_selected(below, selector))).collect()
 }
 
 /// Whether the restore selects a file, given its path below the start.
-pub fn is_selected(file: &Path, chooser: &Chooser) -> bool {
+pub fn is_selected(file: &Path, selector: &Chooser) -> bool {
     let mut path = PathBuf::new();
     let mut is_included = false;
     for name in file {
         path.push(name);
-        match chooser.evaluate(&path, path != file, is_included) {
+        match selector.evaluate(&path, path != file, is_included) {
             (Verdict::Out, _) => return false,
             (_, by_pattern) => is_included = by_pattern,
         }

@@ -1,4 +1,4 @@
-//! Groups files into waves: as many files, or as much of one file, as fits in memory at once.
+//! Groups files into batches: as many files, or as much of one file, as fits in memory at once.
 
 use std::sync::Arc;
 
@@ -36,9 +36,9 @@ use crate::{
     },
 };
 
-/// The maximum number of steps in a wave.
+/// The maximum number of steps in a batch.
 const STEPS_MAX: usize = 2048;
-/// The maximum number of pieces in a wave. Holes can be numerous and do not count towards the byte limit.
+/// The maximum number of pieces in a batch. Holes can be numerous and do not count towards the byte limit.
 const PIECES_MAX: usize = 64 << 10;
 
 /// The starting point of the walk.
@@ -49,7 +49,7 @@ pub enum Start {
     Single(Option<Box<(PathBuf, Entry)>>),
 }
 
-/// Walks a tree and cuts it into waves.
+/// Walks a tree and cuts it into batches.
 pub struct WaveReader {
     context: Context,
     target: PathBuf,
@@ -63,7 +63,7 @@ pub struct WaveReader {
     /// The destinations of the images of block devices.
     images: Vec<PathBuf>,
     levels: Vec<DirectoryFrame>,
-    /// The file that the last wave did not finish.
+    /// The file that the last batch did not finish.
     unfinished: Option<Unfinished>,
     links: HardLinks,
 }
@@ -76,7 +76,7 @@ struct DirectoryFrame {
     verdict: Verdict,
     /// Whether the patterns include it.
     chosen: bool,
-    /// Whether its `Step::Enter` has been emitted.
+    /// Whether its `RestoreStep::Enter` has been emitted.
     is_entered: bool,
     /// Whether the target cannot hold its name, and that has been reported.
     is_refused: bool,
@@ -93,7 +93,7 @@ struct Unfinished {
     first: bool,
 }
 
-/// A wave under construction.
+/// A batch under construction.
 #[derive(Default)]
 struct Filling {
     walked: Walked,
@@ -108,7 +108,7 @@ impl WaveReader {
         directory: Option<Arc<dyn Directory>>,
         overwrite: Overwrite,
         rights: Rights,
-        (chooser, owners): (Chooser, Owners),
+        (selector, owners): (Chooser, Owners),
         start: Start,
         images: Vec<PathBuf>,
     ) -> Self {
@@ -120,7 +120,7 @@ impl WaveReader {
             directory,
             overwrite,
             rights,
-            chooser,
+            chooser: selector,
             owners,
             start,
             images,
@@ -130,83 +130,83 @@ impl WaveReader {
         }
     }
 
-    /// The next wave: about `len_max` bytes of plaintext.
-    pub async fn next(&mut self, trees: &TreeReader, len_max: usize) -> Result<Walked, RepoError> {
-        let mut filling = Filling::default();
+    /// The next batch: about `bytes_max` bytes of plaintext.
+    pub async fn next(&mut self, trees: &TreeReader, bytes_max: usize) -> Result<Walked, RepoError> {
+        let mut builder = Filling::default();
         loop {
             if let Some(file) = self.unfinished.take() {
-                self.part(trees, &mut filling, file, len_max).await?;
+                self.part(trees, &mut builder, file, bytes_max).await?;
                 if self.unfinished.is_some() {
-                    return Ok(filling.walked);
+                    return Ok(builder.walked);
                 }
             }
             let is_full =
-                filling.len >= len_max || filling.walked.steps.len() >= STEPS_MAX || filling.pieces >= PIECES_MAX;
+                builder.len >= bytes_max || builder.walked.steps.len() >= STEPS_MAX || builder.pieces >= PIECES_MAX;
             if is_full {
-                return Ok(filling.walked);
+                return Ok(builder.walked);
             }
 
             match &mut self.start {
                 Start::Single(single) => match single.take() {
-                    Some(single) => self.add_entry(&mut filling, single.0, single.1).await,
-                    None => return Ok(self.end(filling, None)),
+                    Some(single) => self.add_entry(&mut builder, single.0, single.1).await,
+                    None => return Ok(self.end(builder, None)),
                 },
                 Start::Directory(walk, attributes) => match walk.next(trees).await? {
-                    Some(event) => self.event(&mut filling, event).await,
+                    Some(event) => self.event(&mut builder, event).await,
                     // The directory at which the walk started ends with no event of its own.
                     None => {
-                        let top = attributes.take().map(Step::Leave);
-                        return Ok(self.end(filling, top));
+                        let leave_target = attributes.take().map(Step::Leave);
+                        return Ok(self.end(builder, leave_target));
                     }
                 },
             }
         }
     }
 
-    /// Finishes the last wave of the restore, with `step` as its final step.
-    fn end(&self, mut filling: Filling, step: Option<Step>) -> Walked {
+    /// Finishes the last batch of the restore, with `step` as its final step.
+    fn end(&self, mut builder: Filling, step: Option<Step>) -> Walked {
         if self.links.parted > 0 {
             let reason = format!(
                 "{} hard links were restored as separate files, because there are too many to track",
                 self.links.parted
             );
-            filling.walked.outcome.problems.add(&self.target, reason);
+            builder.walked.outcome.problems.add(&self.target, reason);
         }
-        filling.walked.steps.extend(step);
-        filling.walked.last = true;
-        filling.walked
+        builder.walked.steps.extend(step);
+        builder.walked.last = true;
+        builder.walked
     }
 
-    /// Skips the rest of the file that the last wave did not finish.
+    /// Skips the rest of the file that the last batch did not finish.
     pub fn skip_rest(&mut self) {
         self.unfinished = None;
     }
 
-    async fn event(&mut self, filling: &mut Filling, event: Event) {
+    async fn event(&mut self, builder: &mut Filling, event: Event) {
         match event {
-            Event::Enter(path, entry) => self.enter(filling, path, entry),
+            Event::Enter(path, entry) => self.enter(builder, path, entry),
             Event::Leave(path) => {
-                if let Some(level) = self.levels.pop_if(|level| level.path == path)
-                    && level.is_entered
+                if let Some(frame) = self.levels.pop_if(|frame| frame.path == path)
+                    && frame.is_entered
                 {
-                    filling.walked.steps.push(Step::Leave(level.attributes));
+                    builder.walked.steps.push(Step::Leave(frame.attributes));
                 }
             }
             Event::Withheld(path) => {
                 // A pattern may match a withheld name, but a directory that only leads to a selected path loses nothing.
-                let below = path.strip_prefix(&self.target).unwrap_or(&path);
-                filling.walked.outcome.has_withheld |= self.chooser.is_within_paths(below);
+                let relative_path = path.strip_prefix(&self.target).unwrap_or(&path);
+                builder.walked.outcome.has_withheld |= self.chooser.is_within_paths(relative_path);
             }
             Event::Damaged(path, error) => {
                 let reason = format!("part of it cannot be read from the snapshot: {}", error.full_message());
-                filling.walked.outcome.has_damage = true;
-                filling.walked.outcome.problems.add(&path, reason);
+                builder.walked.outcome.has_damage = true;
+                builder.walked.outcome.problems.add(&path, reason);
             }
             Event::Other(path, entry) => {
-                let is_parent_chosen = self.levels.last().is_some_and(|level| level.chosen);
-                let below = path.strip_prefix(&self.target).unwrap_or(&path);
-                if self.chooser.evaluate(below, false, is_parent_chosen).0 == Verdict::In {
-                    self.add_entry(filling, path, entry).await;
+                let is_parent_included = self.levels.last().is_some_and(|frame| frame.chosen);
+                let relative_path = path.strip_prefix(&self.target).unwrap_or(&path);
+                if self.chooser.evaluate(relative_path, false, is_parent_included).0 == Verdict::In {
+                    self.add_entry(builder, path, entry).await;
                 }
             }
         }
@@ -214,34 +214,34 @@ impl WaveReader {
 
     /// Pushes a directory on the stack, or skips it if it is not selected. A directory that may only lead to selected
     /// entries is not emitted until one is found.
-    fn enter(&mut self, filling: &mut Filling, path: PathBuf, mut entry: Entry) {
+    fn enter(&mut self, builder: &mut Filling, path: PathBuf, mut entry: Entry) {
         self.owners.adapt(&mut entry);
-        let is_parent_chosen = self.levels.last().is_some_and(|level| level.chosen);
-        let below = path.strip_prefix(&self.target).unwrap_or(&path);
-        let (verdict, chosen) = self.chooser.evaluate(below, true, is_parent_chosen);
+        let is_parent_included = self.levels.last().is_some_and(|frame| frame.chosen);
+        let relative_path = path.strip_prefix(&self.target).unwrap_or(&path);
+        let (verdict, is_included) = self.chooser.evaluate(relative_path, true, is_parent_included);
         if verdict == Verdict::Out {
             return self.skip_directory();
         }
-        if self.chooser.is_within_paths(below) {
-            filling.walked.outcome.cloud_only.add(&entry, &path);
+        if self.chooser.is_within_paths(relative_path) {
+            builder.walked.outcome.cloud_only.add(&entry, &path);
         }
         if verdict == Verdict::In {
-            filling.walked.outcome.older.add(&entry, &path);
+            builder.walked.outcome.older.add(&entry, &path);
         }
 
-        let mut left = Left::default();
+        let mut skipped = Left::default();
         let flags = entry.flags_on(self.rights.platform.target);
-        let attributes = self.rights.attributes(Kind::Directory, &entry.attributes, flags, entry.xattrs, &mut left);
+        let attributes = self.rights.attributes(Kind::Directory, &entry.attributes, flags, entry.xattrs, &mut skipped);
         self.levels.push(DirectoryFrame {
             path,
             attributes,
-            left,
+            left: skipped,
             verdict,
-            chosen,
+            chosen: is_included,
             is_entered: false,
             is_refused: false,
         });
-        if verdict == Verdict::In && !self.enter_pending(filling) {
+        if verdict == Verdict::In && !self.enter_pending(builder) {
             self.skip_directory();
         }
     }
@@ -252,39 +252,39 @@ impl WaveReader {
         }
     }
 
-    /// Emits `Step::Enter` for each directory on the stack that has none yet. Returns false if the target cannot hold
-    /// one of their names.
-    fn enter_pending(&mut self, filling: &mut Filling) -> bool {
-        let first_pending = self.levels.iter().rposition(|level| level.is_entered).map_or(0, |at| at + 1);
-        for level in &mut self.levels[first_pending..] {
-            let path = match self.rights.platform.destination(&self.target, &level.path) {
+    /// Emits `RestoreStep::Enter` for each directory on the stack that has none yet. Returns false if the target cannot
+    /// hold one of their names.
+    fn enter_pending(&mut self, builder: &mut Filling) -> bool {
+        let first_pending = self.levels.iter().rposition(|frame| frame.is_entered).map_or(0, |position| position + 1);
+        for frame in &mut self.levels[first_pending..] {
+            let path = match self.rights.platform.destination(&self.target, &frame.path) {
                 Ok(path) => path,
                 Err(error) => {
-                    if !level.is_refused {
-                        level.is_refused = true;
+                    if !frame.is_refused {
+                        frame.is_refused = true;
                         let reason = format!("nothing in it was restored: {error}; restore it by its own path");
-                        filling.walked.outcome.limitations.add(Limitation::Name, &level.path, &reason);
+                        builder.walked.outcome.limitations.add(Limitation::Name, &frame.path, &reason);
                     }
                     return false;
                 }
             };
-            level.is_entered = true;
-            filling.walked.outcome.left.merge(level.left);
-            filling.len += weight(&level.path, &level.attributes);
-            filling.walked.steps.push(Step::Enter(path, level.attributes.clone(), level.verdict));
+            frame.is_entered = true;
+            builder.walked.outcome.left.merge(frame.left);
+            builder.len += weight(&frame.path, &frame.attributes);
+            builder.walked.steps.push(Step::Enter(path, frame.attributes.clone(), frame.verdict));
         }
         true
     }
 
-    /// Adds a selected entry other than a directory to the wave, or reports why it cannot be restored. A regular file
-    /// becomes `unfinished`, and `part` then adds its content.
-    async fn add_entry(&mut self, filling: &mut Filling, path: PathBuf, mut entry: Entry) {
-        if !self.enter_pending(filling) {
+    /// Adds a selected entry other than a directory to the batch, or reports why it cannot be restored. A regular file
+    /// becomes `unfinished_file`, and `add_file_part` then adds its content.
+    async fn add_entry(&mut self, builder: &mut Filling, path: PathBuf, mut entry: Entry) {
+        if !self.enter_pending(builder) {
             return;
         }
 
         let platform = self.rights.platform;
-        let outcome = &mut filling.walked.outcome;
+        let outcome = &mut builder.walked.outcome;
         let path = match platform.destination(&self.target, &path) {
             Ok(path) => path,
             Err(error) => {
@@ -307,28 +307,28 @@ impl WaveReader {
         }
 
         let flags = entry.flags_on(platform.target);
-        let link = entry.windows().link;
+        let link_kind = entry.windows().link;
         self.owners.adapt(&mut entry);
         let kind = match kind_of(&entry.what) {
             Some(kind) if entry.understood().is_ok() => kind,
             _ => {
                 let reason = "it has something that this program does not know: update nuthatch, and restore it again";
-                return filling.walked.outcome.problems.add(&path, reason);
+                return builder.walked.outcome.problems.add(&path, reason);
             }
         };
-        let left = &mut filling.walked.outcome.left;
-        let attributes = self.rights.attributes(kind, &entry.attributes, flags, entry.xattrs, left);
-        filling.len += weight(&path, &attributes);
+        let skipped = &mut builder.walked.outcome.left;
+        let attributes = self.rights.attributes(kind, &entry.attributes, flags, entry.xattrs, skipped);
+        builder.len += weight(&path, &attributes);
 
         let len = if let What::File { len, .. } = entry.what { len } else { 0 };
-        let mut first_name = None;
+        let mut link_source = None;
         // An entry that is kept must not become the source of later hard links.
         if entry.attributes.links > 1 && !self.is_kept(&path, &attributes, len).await {
             match self.links.relate(&path, &entry.attributes, &entry.what) {
                 LinkRelation::Alone => {}
-                LinkRelation::First(first) => first_name = Some(first),
+                LinkRelation::First(first) => link_source = Some(first),
                 LinkRelation::Further(first) => {
-                    filling.walked.steps.push(Step::HardLink(path, HardLink { first, attributes, len }));
+                    builder.walked.steps.push(Step::HardLink(path, HardLink { first, attributes, len }));
                     return;
                 }
             }
@@ -338,10 +338,18 @@ impl WaveReader {
             What::File { len, content } => {
                 let links = entry.attributes.links;
                 let cursor = Cursor::new(content);
-                self.unfinished =
-                    Some(Unfinished { path, first_name, attributes, links, len, cursor, at: 0, first: true });
+                self.unfinished = Some(Unfinished {
+                    path,
+                    first_name: link_source,
+                    attributes,
+                    links,
+                    len,
+                    cursor,
+                    at: 0,
+                    first: true,
+                });
             }
-            what => filling.walked.steps.push(Step::Make(path, what, link, attributes, first_name)),
+            what => builder.walked.steps.push(Step::Make(path, what, link_kind, attributes, link_source)),
         }
     }
 
@@ -351,38 +359,38 @@ impl WaveReader {
             return false;
         }
         let Some(target) = self.directory.clone() else { return false };
-        let below = path.strip_prefix(&self.target).unwrap_or(path).to_path_buf();
-        let found = self.context.run(move || destination::stat_below(target, &below)).await;
-        found.is_ok_and(|found| self.overwrite.keeps_file(&found, attributes, len))
+        let relative_path = path.strip_prefix(&self.target).unwrap_or(path).to_path_buf();
+        let existing = self.context.run(move || destination::stat_below(target, &relative_path)).await;
+        existing.is_ok_and(|existing| self.overwrite.keeps_file(&existing, attributes, len))
     }
 
-    /// Adds as many pieces of a file as fit into the wave. The rest stays in `unfinished` for the next wave.
+    /// Adds as many pieces of a file as fit into the batch. The rest stays in `unfinished_file` for the next batch.
     async fn part(
         &mut self,
         trees: &TreeReader,
-        filling: &mut Filling,
+        builder: &mut Filling,
         mut file: Unfinished,
-        len_max: usize,
+        bytes_max: usize,
     ) -> Result<(), RepoError> {
         let mut pieces = Vec::new();
-        let mut damaged = None;
-        let last = loop {
-            if filling.len >= len_max || filling.pieces >= PIECES_MAX {
+        let mut read_error = None;
+        let is_last = loop {
+            if builder.len >= bytes_max || builder.pieces >= PIECES_MAX {
                 break false;
             }
             match trees.next_piece(&mut file.cursor).await {
                 Ok(Some(piece)) => {
                     let offset = file.at;
                     let len = piece.len();
-                    let at = PieceAt { offset, piece, same: false, is_resumed: false };
-                    filling.pieces += 1;
-                    filling.len += if at.is_hole() { 0 } else { len as usize };
+                    let file_piece = PieceAt { offset, piece, same: false, is_resumed: false };
+                    builder.pieces += 1;
+                    builder.len += if file_piece.is_hole() { 0 } else { len as usize };
                     file.at = offset.saturating_add(len);
-                    pieces.push(at);
+                    pieces.push(file_piece);
                 }
                 Ok(None) => break true,
                 Err(error) if matches!(error.kind, ErrorKind::Corrupt | ErrorKind::NotFound) => {
-                    damaged = Some(error);
+                    read_error = Some(error);
                     break true;
                 }
                 Err(error) => return Err(error),
@@ -397,11 +405,11 @@ impl WaveReader {
             is_image: self.images.contains(&file.path),
             pieces,
             first: file.first,
-            last,
-            damaged,
+            last: is_last,
+            damaged: read_error,
         };
-        filling.walked.steps.push(Step::Part(file.path.clone(), part));
-        if !last {
+        builder.walked.steps.push(Step::Part(file.path.clone(), part));
+        if !is_last {
             self.unfinished = Some(Unfinished { first: false, ..file });
         }
         Ok(())

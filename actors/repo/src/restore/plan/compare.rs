@@ -29,7 +29,7 @@ pub async fn compare(context: &Context, parts: Vec<PlannedPart>) -> Result<Vec<P
     if !parts.iter().any(|part| part.partial.is_some() || matches!(part.target_state, TargetState::Amend(_))) {
         return Ok(parts);
     }
-    let jobs = share(parts, context.cores()).into_iter().map(|mut parts| {
+    let tasks = share(parts, context.cores()).into_iter().map(|mut parts| {
         let keys = context.keys.clone();
         context.run(move || {
             let mut comparer = Comparer { keys, buffer: Vec::new(), encryptor: None };
@@ -40,14 +40,16 @@ pub async fn compare(context: &Context, parts: Vec<PlannedPart>) -> Result<Vec<P
         })
     });
     let compared: Result<Vec<Vec<PlannedPart>>, RepoError> =
-        futures_util::future::join_all(jobs).await.into_iter().collect();
+        futures_util::future::join_all(tasks).await.into_iter().collect();
     Ok(compared?.into_iter().flatten().collect())
 }
 
-/// Splits parts into runs of about the same work, in order.
+/// Splits parts into shares of about the same work, in order.
 pub fn share(parts: Vec<PlannedPart>, cores: usize) -> Vec<Vec<PlannedPart>> {
     const FILE_COST: u64 = 64 << 10;
-    let cost = |placed: &PlannedPart| FILE_COST + placed.part.pieces.iter().map(|at| at.piece.len()).sum::<u64>();
+    let cost = |planned: &PlannedPart| {
+        FILE_COST + planned.part.pieces.iter().map(|file_piece| file_piece.piece.len()).sum::<u64>()
+    };
     let cost_per_share = parts.iter().map(cost).sum::<u64>() / cores as u64 + 1;
     let mut shares: Vec<Vec<PlannedPart>> = Vec::new();
     let mut current_cost = cost_per_share;
@@ -76,27 +78,27 @@ pub enum Start {
 }
 
 /// Compares a file that is too short with the pieces that it is long enough for. Blocks.
-pub fn compare_start(keys: Arc<Keys>, destination: &Destination, found: &Metadata, pieces: &[PieceAt]) -> Start {
-    let Some(mut source) = open_as_found(destination, found) else { return Start::Unknown };
+pub fn compare_start(keys: Arc<Keys>, destination: &Destination, existing: &Metadata, pieces: &[PieceAt]) -> Start {
+    let Some(mut source) = open_as_found(destination, existing) else { return Start::Unknown };
     let mut comparer = Comparer { keys, buffer: Vec::new(), encryptor: None };
-    let mut start = Start::Unknown;
-    for at in pieces.iter().take_while(|at| at.offset < found.len) {
-        let mut at = at.clone();
-        if let Piece::Bytes(bytes) = &mut at.piece {
-            bytes.0.truncate(usize::try_from(found.len - at.offset).unwrap_or(usize::MAX));
+    let mut prefix_match = Start::Unknown;
+    for file_piece in pieces.iter().take_while(|file_piece| file_piece.offset < existing.len) {
+        let mut file_piece = file_piece.clone();
+        if let Piece::Bytes(bytes) = &mut file_piece.piece {
+            bytes.0.truncate(usize::try_from(existing.len - file_piece.offset).unwrap_or(usize::MAX));
         }
-        let end = at.offset.saturating_add(at.piece.len());
-        if end > found.len {
+        let end = file_piece.offset.saturating_add(file_piece.piece.len());
+        if end > existing.len {
             break;
         }
-        let is_same = comparer.is_same(&mut *source, &at).unwrap_or(false);
+        let is_same = comparer.is_same(&mut *source, &file_piece).unwrap_or(false);
         // Zeros are what a power failure leaves, and no sign of an edit.
-        if !is_same && !comparer.is_zero(&mut *source, at.offset, end).unwrap_or(false) {
+        if !is_same && !comparer.is_zero(&mut *source, file_piece.offset, end).unwrap_or(false) {
             return Start::Different;
         }
-        start = Start::Same;
+        prefix_match = Start::Same;
     }
-    start
+    prefix_match
 }
 
 struct Comparer {
@@ -108,44 +110,44 @@ struct Comparer {
 impl Comparer {
     /// Marks the pieces of a part that need no download, because an interrupted restore has written them or the
     /// existing file has the same bytes. A file that unauthorized users can write to is not compared.
-    fn part(&mut self, placed: &mut PlannedPart) {
-        self.resume(placed);
-        let TargetState::Amend(found) = &placed.target_state else { return };
-        if destination::is_foreign(found, &placed.part.attributes) {
+    fn part(&mut self, planned: &mut PlannedPart) {
+        self.resume(planned);
+        let TargetState::Amend(existing) = &planned.target_state else { return };
+        if destination::is_foreign(existing, &planned.part.attributes) {
             return;
         }
-        let Some(mut source) = open_as_found(&placed.destination, found) else { return };
-        for at in placed.part.pieces.iter_mut().filter(|at| !at.is_resumed) {
-            let end = at.offset.saturating_add(at.piece.len());
-            at.same = end <= found.len && self.is_same(&mut *source, at).unwrap_or(false);
+        let Some(mut source) = open_as_found(&planned.destination, existing) else { return };
+        for file_piece in planned.part.pieces.iter_mut().filter(|file_piece| !file_piece.is_resumed) {
+            let end = file_piece.offset.saturating_add(file_piece.piece.len());
+            file_piece.same = end <= existing.len && self.is_same(&mut *source, file_piece).unwrap_or(false);
         }
     }
 
     /// Marks the pieces that an interrupted restore has written, and removes its file if there are none.
-    fn resume(&mut self, placed: &mut PlannedPart) {
-        let Some(partial) = &placed.partial else { return };
-        let part = &mut placed.part;
-        partial.verify(&mut part.pieces, |source, at| self.is_same(source, at).unwrap_or(false));
+    fn resume(&mut self, planned: &mut PlannedPart) {
+        let Some(resumable) = &planned.partial else { return };
+        let part = &mut planned.part;
+        resumable.verify(&mut part.pieces, |source, file_piece| self.is_same(source, file_piece).unwrap_or(false));
         if part.last {
-            partial.close_reader();
+            resumable.close_reader();
         }
-        let has_nothing_to_resume = part.first && part.pieces.first().is_some_and(|at| !at.is_resumed);
+        let has_nothing_to_resume = part.first && part.pieces.first().is_some_and(|file_piece| !file_piece.is_resumed);
         if has_nothing_to_resume {
-            drop(partial.take_writer());
-            placed.partial = None;
+            drop(resumable.take_writer());
+            planned.partial = None;
             // If it stays, it is replaced when the file is written.
-            let _ = placed.destination.temporary().remove();
+            let _ = planned.destination.temporary().remove();
         }
     }
 
     /// Whether a local file has a piece's bytes at the piece's offset. A chunk is compared by its key, or by its id if
     /// a guest restores it.
-    fn is_same(&mut self, source: &mut dyn SourceFile, at: &PieceAt) -> std::io::Result<bool> {
-        let reference = match &at.piece {
+    fn is_same(&mut self, source: &mut dyn SourceFile, file_piece: &PieceAt) -> std::io::Result<bool> {
+        let reference = match &file_piece.piece {
             Piece::Chunk(reference) => *reference,
-            Piece::Hole(len) => return self.is_zero(source, at.offset, at.offset + len),
+            Piece::Hole(len) => return self.is_zero(source, file_piece.offset, file_piece.offset + len),
             Piece::Bytes(bytes) => {
-                source.seek(at.offset);
+                source.seek(file_piece.offset);
                 resize_zeroed(&mut self.buffer, bytes.0.len());
                 return Ok(read_full(source, &mut self.buffer)? && self.buffer == bytes.0);
             }
@@ -154,7 +156,7 @@ impl Comparer {
 
         // Without the key the chunk can be neither compared nor restored. The fetch reports the error.
         let Ok((cipher, chunk_key)) = self.keys.opening(reference.under) else { return Ok(false) };
-        source.seek(at.offset);
+        source.seek(file_piece.offset);
         resize_zeroed(&mut self.buffer, reference.len as usize);
         if !read_full(source, &mut self.buffer)? {
             return Ok(false);
@@ -170,38 +172,38 @@ impl Comparer {
         Ok(self.encryptor.as_mut().is_some_and(|encryptor| encryptor.reproduces(cipher, &reference, &self.buffer)))
     }
 
-    /// Whether the bytes from `at` to `end` are all zero. Holes are not read.
-    fn is_zero(&mut self, source: &mut dyn SourceFile, mut at: u64, end: u64) -> std::io::Result<bool> {
-        while let Some(data) = source.data_after(at)?.filter(|data| data.start < end) {
-            at = data.start;
-            while at < data.end.min(end) {
-                let len = (data.end.min(end) - at).min(probe::limit(Limit::RestoreBufferBytes, ZEROS_BYTES) as u64);
+    /// Whether the bytes from `offset` to `end` are all zero. Holes are not read.
+    fn is_zero(&mut self, source: &mut dyn SourceFile, mut offset: u64, end: u64) -> std::io::Result<bool> {
+        while let Some(data) = source.data_after(offset)?.filter(|data| data.start < end) {
+            offset = data.start;
+            while offset < data.end.min(end) {
+                let len = (data.end.min(end) - offset).min(probe::limit(Limit::RestoreBufferBytes, ZEROS_BYTES) as u64);
                 resize_zeroed(&mut self.buffer, len as usize);
-                source.seek(at);
+                source.seek(offset);
                 if !read_full(source, &mut self.buffer)? || self.buffer.iter().any(|byte| *byte != 0) {
                     return Ok(false);
                 }
-                at += len;
+                offset += len;
             }
         }
         Ok(true)
     }
 }
 
-/// Opens the existing file. Returns `None` if it is unreadable or no longer matches `found`.
-pub fn open_as_found(destination: &Destination, found: &Metadata) -> Option<Box<dyn SourceFile>> {
+/// Opens the existing file. Returns `None` if it is unreadable or no longer matches `existing`.
+pub fn open_as_found(destination: &Destination, existing: &Metadata) -> Option<Box<dyn SourceFile>> {
     let source = destination.open().ok()?;
-    source.metadata().is_ok_and(|now| is_unchanged(&now, found)).then_some(source)
+    source.metadata().is_ok_and(|current| is_unchanged(&current, existing)).then_some(source)
 }
 
-/// Whether a file's metadata `now` shows no change since it was `found`.
-pub fn is_unchanged(now: &Metadata, found: &Metadata) -> bool {
+/// Whether a file's metadata `current` shows no change since it was `earlier`.
+pub fn is_unchanged(current: &Metadata, earlier: &Metadata) -> bool {
     let stamp = |metadata: &Metadata| {
         let Metadata { device, inode, len, mtime, .. } = *metadata;
         (device, inode, len, mtime)
     };
     // The restore itself changes the ctime when it replaces another hard link to the file.
-    stamp(now) == stamp(found) && (now.ctime == found.ctime || now.links < found.links)
+    stamp(current) == stamp(earlier) && (current.ctime == earlier.ctime || current.links < earlier.links)
 }
 
 /// Fills the buffer; false if the file ends before.

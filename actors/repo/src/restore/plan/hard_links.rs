@@ -49,9 +49,9 @@ impl First {
 
     /// The location and identity of the group's first entry, or `None` if that has not been restored.
     pub fn there(&self) -> Option<(Destination, Identity)> {
-        let known = self.known();
-        let (directory, identity) = known.there.as_ref()?;
-        Some((Destination { directory: directory.clone(), path: known.path.clone() }, *identity))
+        let state = self.known();
+        let (directory, identity) = state.there.as_ref()?;
+        Some((Destination { directory: directory.clone(), path: state.path.clone() }, *identity))
     }
 }
 
@@ -100,25 +100,26 @@ impl HardLinks {
 
         match self.groups.get_mut(&key) {
             Some(group) => {
-                let first = group.first.clone();
+                let source = group.first.clone();
                 group.left = group.left.saturating_sub(1);
                 if group.left == 0
                     && let Some(group) = self.groups.remove(&key)
                 {
                     self.bytes -= group.bytes;
                 }
-                LinkRelation::Further(first)
+                LinkRelation::Further(source)
             }
             None => {
-                let bytes = GROUP_BYTES + path.as_os_str().len();
-                if self.bytes + bytes > limits::RESTORE_LINKS_BYTES_MAX {
+                let memory_bytes = GROUP_BYTES + path.as_os_str().len();
+                if self.bytes + memory_bytes > limits::RESTORE_LINKS_BYTES_MAX {
                     self.parted += 1;
                     return LinkRelation::Alone;
                 }
-                self.bytes += bytes;
-                let first = First::new(path);
-                self.groups.insert(key, Group { first: first.clone(), left: attributes.links - 1, bytes });
-                LinkRelation::First(first)
+                self.bytes += memory_bytes;
+                let source = First::new(path);
+                self.groups
+                    .insert(key, Group { first: source.clone(), left: attributes.links - 1, bytes: memory_bytes });
+                LinkRelation::First(source)
             }
         }
     }

@@ -93,23 +93,23 @@ impl Chooser {
     }
 
     /// Returns the verdict for an entry, and whether the patterns include it, which its children inherit by default.
-    /// `above` is that flag for its parent.
-    pub fn evaluate(&self, path: &Path, is_dir: bool, above: bool) -> (Verdict, bool) {
+    /// `is_parent_included` is that flag for its parent.
+    pub fn evaluate(&self, path: &Path, is_dir: bool, is_parent_included: bool) -> (Verdict, bool) {
         let is_excluded = self.decide(&self.exclude, path, is_dir).is_some_and(|pattern| !pattern.is_negated);
-        if is_excluded || self.except.iter().any(|left| path.starts_with(left)) {
+        if is_excluded || self.except.iter().any(|excepted| path.starts_with(excepted)) {
             return (Verdict::Out, false);
         }
-        let by_pattern = match self.decide(&self.include, path, is_dir) {
+        let pattern_verdict = match self.decide(&self.include, path, is_dir) {
             Some(pattern) if pattern.is_negated => Verdict::Out,
             Some(_) => Verdict::In,
-            None if above || self.include.list().is_empty() => Verdict::In,
+            None if is_parent_included || self.include.list().is_empty() => Verdict::In,
             None if is_dir && self.may_contain_included(path) => Verdict::Way,
             None => Verdict::Out,
         };
         // An entry must pass all filters, so the strictest verdict counts.
-        let verdict = by_pattern.min(self.by_path(path, is_dir)).min(self.by_region(path, is_dir));
+        let verdict = pattern_verdict.min(self.by_path(path, is_dir)).min(self.by_region(path, is_dir));
         self.has_selected.fetch_or(verdict == Verdict::In, Ordering::Relaxed);
-        (verdict, by_pattern == Verdict::In)
+        (verdict, pattern_verdict == Verdict::In)
     }
 
     /// Whether the selected subtrees contain a directory, whatever the patterns select in it.
@@ -138,7 +138,8 @@ impl Chooser {
     }
 
     /// After the walk: whether an exclusion has matched and no exception has. With an exception such as `!*/`, the user
-    /// may want nothing but directories. Ask before `conclude`, whose review tries the patterns on further paths.
+    /// may want nothing but directories. Ask before `report_unmatched_patterns`, whose review tries the patterns on
+    /// further paths.
     pub fn has_excluded(&self) -> bool {
         self.exclude.used().next().is_some() && self.exclude.used().all(|pattern| !pattern.is_negated)
     }
@@ -212,19 +213,23 @@ impl Chooser {
         }
     }
 
-    /// The verdict of the selected subtrees: `Selected` inside one, and `AncestorOnly` for a directory above one. Without any,
-    /// everything is `Selected`.
+    /// The verdict of the selected subtrees: `Selected` inside one, and `AncestorOnly` for a directory above one.
+    /// Without any, everything is `Selected`.
     fn by_path(&self, path: &Path, is_dir: bool) -> Verdict {
-        let here = |wanted: &PathBuf| {
-            if path.starts_with(wanted) {
+        let verdict_for = |selected: &PathBuf| {
+            if path.starts_with(selected) {
                 Verdict::In
-            } else if is_dir && wanted.starts_with(path) {
+            } else if is_dir && selected.starts_with(path) {
                 Verdict::Way
             } else {
                 Verdict::Out
             }
         };
-        if self.paths.is_empty() { Verdict::In } else { self.paths.iter().map(here).max().unwrap_or(Verdict::Out) }
+        if self.paths.is_empty() {
+            Verdict::In
+        } else {
+            self.paths.iter().map(verdict_for).max().unwrap_or(Verdict::Out)
+        }
     }
 }
 
@@ -241,9 +246,9 @@ fn check_start(exclude: &[String], start: Option<&Path>, ignores_case: bool) -> 
     if has_exception {
         return Ok(());
     }
-    let is_above =
+    let contains_start =
         |path: &Path| path.is_absolute() && path.parent().is_some() && spelling::starts_with(start, path, ignores_case);
-    match exclude.iter().find(|text| is_above(Path::new(text))) {
+    match exclude.iter().find(|text| contains_start(Path::new(text))) {
         Some(text) => Err(RepoError::invalid(format!(
             "nothing was restored: --exclude {text} rules out all of {}",
             start.display()

@@ -24,27 +24,27 @@ use crate::{
 const MEASURE_AFTER: Duration = Duration::from_secs(2);
 
 /// Gives `progress` the total of a long restore. The restore itself reports any error.
-pub(in crate::restore) async fn report(view: View, job: RestoreJob, progress: Arc<Progress>) -> Infallible {
+pub(in crate::restore) async fn report(view: View, run: RestoreJob, progress: Arc<Progress>) -> Infallible {
     // The restore of another snapshot may have used the same counters.
     let done_before = progress.bytes.get();
     view.context.clock.sleep(MEASURE_AFTER).await;
-    if let Ok(size) = restore_size(view, job).await {
+    if let Ok(size) = restore_size(view, run).await {
         progress.expect(done_before + size);
     }
     std::future::pending().await
 }
 
-/// The total length of the files that the job restores. Hard links may count once for each name.
-pub async fn restore_size(view: View, mut job: RestoreJob) -> Result<u64, RepoError> {
+/// The total length of the files that the run restores. Hard links may count once for each name.
+pub async fn restore_size(view: View, mut run: RestoreJob) -> Result<u64, RepoError> {
     let ignores_case = view.context.files.system().ignores_case();
-    let snapshot = view.snapshot(job.snapshot).await?;
-    if job.path.is_none() && job.options.selection == Selection::default() {
+    let snapshot = view.snapshot(run.snapshot).await?;
+    if run.path.is_none() && run.options.selection == Selection::default() {
         return Ok(snapshot.manifest.stats.bytes_source);
     }
 
-    Box::pin(plan::respell(&view, &snapshot, &mut job)).await?;
-    let chooser = Chooser::new(&job.options.selection, job.path.as_deref(), &job.target, ignores_case)?;
-    let content = match view.lookup(&snapshot, job.path.as_deref().unwrap_or(Path::new("/"))).await?.what {
+    Box::pin(plan::respell(&view, &snapshot, &mut run)).await?;
+    let selector = Chooser::new(&run.options.selection, run.path.as_deref(), &run.target, ignores_case)?;
+    let content = match view.lookup(&snapshot, run.path.as_deref().unwrap_or(Path::new("/"))).await?.what {
         What::Directory { content } => content,
         What::File { len, .. } => return Ok(len),
         _ => return Ok(0),
@@ -58,7 +58,7 @@ pub async fn restore_size(view: View, mut job: RestoreJob) -> Result<u64, RepoEr
     while let Some(event) = walk.next(&view.trees).await? {
         let is_parent_included = included.last() == Some(&true);
         let evaluate = |path: &Path, is_dir: bool| {
-            chooser.evaluate(path.strip_prefix(&root).unwrap_or(path), is_dir, is_parent_included)
+            selector.evaluate(path.strip_prefix(&root).unwrap_or(path), is_dir, is_parent_included)
         };
         match event {
             Event::Enter(path, _) => {

@@ -36,19 +36,19 @@ enum Earlier {
 }
 
 impl Overwrite {
-    /// The policy that continues a restore which began with this one at `since`. [`Self::Refuse`] means that it found
-    /// none of its files in the target. [`Self::Always`] already compares everything, and spares no edit.
-    pub fn continued(self, since: UnixMillis) -> Self {
-        let earlier = match self {
+    /// The policy that continues a restore which began with this one at `first_run_started`. [`Self::Refuse`] means
+    /// that it found none of its files in the target. [`Self::Always`] already compares everything, and spares no edit.
+    pub fn continued(self, first_run_started: UnixMillis) -> Self {
+        let preexisting = match self {
             Self::Refuse => Earlier::Absent,
             Self::Never => Earlier::Kept,
             Self::IfNewer => Earlier::KeptIfNewer,
             Self::IfChanged => Earlier::Replaced,
             Self::Always | Self::Continue(_) => return self,
         };
-        let secs = i64::try_from(since.0 / 1000).unwrap_or(i64::MAX);
-        let nanos = u32::try_from(since.0 % 1000 * 1_000_000).unwrap_or(0);
-        Self::Continue(Continuation { since: FileTime { secs, nanos }, earlier })
+        let secs = i64::try_from(first_run_started.0 / 1000).unwrap_or(i64::MAX);
+        let nanos = u32::try_from(first_run_started.0 % 1000 * 1_000_000).unwrap_or(0);
+        Self::Continue(Continuation { since: FileTime { secs, nanos }, earlier: preexisting })
     }
 
     /// Whether it keeps every entry that no restore has written, with its attributes.
@@ -57,55 +57,55 @@ impl Overwrite {
     }
 
     /// Whether the existing entry is kept in place of a file of `len` bytes. One that a power failure may have cut is not.
-    pub(in crate::restore) fn keeps_file(self, found: &Metadata, wanted: &Attributes, len: u64) -> bool {
-        let is_cut = looks_restored(found, wanted) && found.len < len;
-        !is_cut && self.keeps(found, wanted)
+    pub(in crate::restore) fn keeps_file(self, existing: &Metadata, wanted: &Attributes, len: u64) -> bool {
+        let may_be_truncated = looks_restored(existing, wanted) && existing.len < len;
+        !may_be_truncated && self.keeps(existing, wanted)
     }
 
     /// Whether an earlier run may have created this entry.
-    pub(in crate::restore) fn may_have_made(self, found: &Metadata) -> bool {
-        matches!(self, Self::Continue(continuation) if continuation.may_have_made(found))
+    pub(in crate::restore) fn may_have_made(self, existing: &Metadata) -> bool {
+        matches!(self, Self::Continue(continuation) if continuation.may_have_made(existing))
     }
 }
 
 impl Continuation {
     /// Whether an existing entry is kept.
-    pub(in crate::restore) fn keeps(self, found: &Metadata, wanted: &Attributes) -> bool {
-        if is_begun(found) {
+    pub(in crate::restore) fn keeps(self, existing: &Metadata, wanted: &Attributes) -> bool {
+        if is_begun(existing) {
             return false;
         }
-        if found.kind != Kind::Directory {
+        if existing.kind != Kind::Directory {
             // An earlier run may have written only a part of it, so it must be compared.
-            if looks_restored(found, wanted) && self.may_have_made(found) {
+            if looks_restored(existing, wanted) && self.may_have_made(existing) {
                 return false;
             }
             // Somebody has edited it since the first run began.
-            if found.mtime >= self.since && self.has_changed(found) {
+            if existing.mtime >= self.since && self.has_changed(existing) {
                 return true;
             }
         }
         match self.earlier {
             Earlier::Absent | Earlier::Kept => true,
-            Earlier::KeptIfNewer => found.mtime >= wanted.mtime,
+            Earlier::KeptIfNewer => existing.mtime >= wanted.mtime,
             Earlier::Replaced => false,
         }
     }
 
     /// Whether an earlier run may have created an entry. The ctime is consulted only if the policy keeps entries that
     /// were there before the first run.
-    fn may_have_made(self, found: &Metadata) -> bool {
-        matches!(self.earlier, Earlier::Absent | Earlier::Replaced) || self.has_changed(found)
+    fn may_have_made(self, existing: &Metadata) -> bool {
+        matches!(self.earlier, Earlier::Absent | Earlier::Replaced) || self.has_changed(existing)
     }
 
     /// Whether an entry's ctime is at or after the start of the first run, allowing for rounded times.
-    fn has_changed(self, found: &Metadata) -> bool {
-        found.ctime.secs.saturating_add_unsigned(ROUNDING_SECS) >= self.since.secs
+    fn has_changed(self, existing: &Metadata) -> bool {
+        existing.ctime.secs.saturating_add_unsigned(ROUNDING_SECS) >= self.since.secs
     }
 }
 
 /// Whether an entry has the kind and the mtime that a restore gives it.
-fn looks_restored(found: &Metadata, wanted: &Attributes) -> bool {
-    found.kind == wanted.kind && is_same_time(found.mtime, wanted.mtime)
+fn looks_restored(existing: &Metadata, wanted: &Attributes) -> bool {
+    existing.kind == wanted.kind && is_same_time(existing.mtime, wanted.mtime)
 }
 
 /// Whether a stored time is the wanted one, as far as the file system can represent it.

@@ -23,7 +23,7 @@ use crate::restore::{
 impl Survey {
     /// Enters a directory. If it cannot be opened or created, its subtree is skipped.
     pub(super) fn enter(&mut self, path: PathBuf, wanted: &Attributes, verdict: Verdict) {
-        let (state, kept, within) = self.open_or_create(&path, wanted, verdict).unwrap_or_else(|error| {
+        let (state, kept, entry_swap_risk) = self.open_or_create(&path, wanted, verdict).unwrap_or_else(|error| {
             self.outcome.failed(&path, &error, "nothing in it was restored: ");
             (DirectoryState::Blocked, None, EntrySwapRisk::SEVERAL)
         });
@@ -40,7 +40,7 @@ impl Survey {
             kept,
             case_sensitivity: CaseSensitivity::default(),
             journals: Journals::default(),
-            within,
+            within: entry_swap_risk,
             is_given_away,
         });
     }
@@ -64,16 +64,16 @@ impl Survey {
         let mut action = RestoreAction::Made;
         let destination = match self.inspect(path, None)? {
             Inspection::Blocked => return Ok((DirectoryState::Blocked, None, EntrySwapRisk::SEVERAL)),
-            Inspection::Taken(destination, found) if found.kind == Kind::Directory => {
+            Inspection::Taken(destination, existing) if existing.kind == Kind::Directory => {
                 return self.open_existing(&destination, wanted, verdict);
             }
-            Inspection::Taken(_, found) if self.overwrite.keeps(&found, wanted) => {
+            Inspection::Taken(_, existing) if self.overwrite.keeps(&existing, wanted) => {
                 self.report_if_dry_run(RestoreAction::Kept, path);
                 let reason = "what has its name is kept, and is not a directory";
                 return Err(io::Error::new(io::ErrorKind::AlreadyExists, reason));
             }
             // Keep the link, which may lead to the real data: /home to another disk, /lib to /usr/lib.
-            Inspection::Taken(destination, found) if found.kind == Kind::Symlink => {
+            Inspection::Taken(destination, existing) if existing.kind == Kind::Symlink => {
                 let link_target = destination.directory.read_link(destination.name()?)?;
                 let reason = format!(
                     "a symbolic link to {} is in the way of a directory: remove the link, or restore to its target",
@@ -93,13 +93,14 @@ impl Survey {
 
         match destination {
             Some(destination) if !self.report_if_dry_run(action, path) => {
-                let made = destination.directory.create_dir(destination.name()?).map_err(case_sensitivity::explain)?;
+                let created =
+                    destination.directory.create_dir(destination.name()?).map_err(case_sensitivity::explain)?;
                 // The marker lets the next restore recognize this directory, although others could have swapped it.
                 let could_be_swapped = self.swap_risk_here().all != SwapRisk::Nobody || self.is_given_away();
                 if self.rights.all && could_be_swapped {
-                    toctou_guard::begin_at(&*made, &destination.path);
+                    toctou_guard::begin_at(&*created, &destination.path);
                 }
-                Ok((DirectoryState::Made(made), None, self.swap_risk_here().made()))
+                Ok((DirectoryState::Made(created), None, self.swap_risk_here().made()))
             }
             _ => Ok((DirectoryState::Absent, None, self.swap_risk_here())),
         }
@@ -115,41 +116,43 @@ impl Survey {
     ) -> io::Result<(DirectoryState, Option<Kept>, EntrySwapRisk)> {
         let path = &destination.path;
         let mut directory = destination.directory.directory(destination.name()?)?;
-        let found = directory.metadata()?;
-        let current_attributes = || toctou_guard::attributes(&*directory, &found, &self.rights);
+        let existing = directory.metadata()?;
+        let current_attributes = || toctou_guard::attributes(&*directory, &existing, &self.rights);
 
-        let swap_risk = self.swap_risk_here().of(&found);
-        let within = if self.rights.all { swap_risk.within(&*directory, &found) } else { EntrySwapRisk::NOBODY };
-        let keeps = toctou_guard::keeps_attributes(self.overwrite, &*directory, &self.rights, (&found, wanted), path);
-        let guarded = swap_risk.keep(&*directory, &self.rights, wanted, path, keeps)?;
-        let on_the_way = match verdict {
-            Verdict::Way => Kept::on_the_way(&*directory, &self.rights, &found, path)?,
+        let swap_risk = self.swap_risk_here().of(&existing);
+        let entry_swap_risk =
+            if self.rights.all { swap_risk.within(&*directory, &existing) } else { EntrySwapRisk::NOBODY };
+        let policy_keeps =
+            toctou_guard::keeps_attributes(self.overwrite, &*directory, &self.rights, (&existing, wanted), path);
+        let kept_by_guard = swap_risk.keep(&*directory, &self.rights, wanted, path, policy_keeps)?;
+        let kept_as_ancestor = match verdict {
+            Verdict::Way => Kept::on_the_way(&*directory, &self.rights, &existing, path)?,
             Verdict::In | Verdict::Out => None,
         };
-        let stays = keeps || on_the_way.is_some();
-        let kept = on_the_way.or(guarded);
+        let is_meant_to_stay = policy_keeps || kept_as_ancestor.is_some();
+        let kept = kept_as_ancestor.or(kept_by_guard);
         match (&kept, &self.dry_run) {
             (None, None) => toctou_guard::close(&*directory, &self.rights, wanted, path),
-            (None, Some(listing)) => {
-                if !toctou_guard::has_access_of(&*directory, &self.rights, &found, wanted).unwrap_or(false) {
-                    listing.report(RestoreAction::Adjusted, path);
+            (None, Some(listener)) => {
+                if !toctou_guard::has_access_of(&*directory, &self.rights, &existing, wanted).unwrap_or(false) {
+                    listener.report(RestoreAction::Adjusted, path);
                 }
             }
-            (Some(_), None) if stays => toctou_guard::warn_if_exposed(&found, wanted, path),
+            (Some(_), None) if is_meant_to_stay => toctou_guard::warn_if_exposed(&existing, wanted, path),
             (Some(_), _) => {}
         }
 
         // It must be writable for as long as something is restored into it; root needs no permission.
-        if !self.rights.all && self.dry_run.is_none() && found.mode & OWNER_BITS != OWNER_BITS {
-            let opened = current_attributes().and_then(|current_attributes| {
+        if !self.rights.all && self.dry_run.is_none() && existing.mode & OWNER_BITS != OWNER_BITS {
+            let reopened = current_attributes().and_then(|current_attributes| {
                 directory
                     .set_attributes(&Attributes { mode: current_attributes.mode | OWNER_BITS, ..current_attributes })?;
                 destination.directory.directory(destination.name()?)
             });
             // If chmod fails, group permissions may still allow writing. Otherwise each file reports an error.
-            directory = opened.unwrap_or(directory);
+            directory = reopened.unwrap_or(directory);
         }
-        Ok((DirectoryState::Found(directory), kept, within))
+        Ok((DirectoryState::Found(directory), kept, entry_swap_risk))
     }
 
     /// Leaves the current directory, and returns the step that sets its attributes once its files are written.

@@ -48,26 +48,26 @@ impl Survey {
         }
 
         let (destination, target_state) = if part.last { self.continuing.take()? } else { self.continuing.clone()? };
-        let partial = if part.last { self.partial.take() } else { self.partial.clone() };
-        Some(PlannedPart { destination, target_state, partial, part })
+        let resumable = if part.last { self.partial.take() } else { self.partial.clone() };
+        Some(PlannedPart { destination, target_state, partial: resumable, part })
     }
 
     /// Returns a file's destination and its state, or `None` if nothing needs to be written.
     fn target_state(&mut self, path: &Path, part: &Part) -> io::Result<Option<(Destination, TargetState)>> {
         let inspection = self.inspect(path, part.first_name.as_deref())?;
-        let existing = match &inspection {
-            Inspection::Taken(destination, found) => self.judge(destination, found, part),
+        let fate = match &inspection {
+            Inspection::Taken(destination, existing) => self.judge(destination, existing, part),
             Inspection::Free(_) | Inspection::Blocked => Existing::Replaced,
         };
-        if !self.admit(&inspection, existing, part) {
+        if !self.admit(&inspection, fate, part) {
             self.keep(path, part.len);
             return Ok(None);
         }
 
         match inspection {
             Inspection::Blocked => Ok(None),
-            Inspection::Taken(destination, found) => {
-                let target_state = self.target_state_of(&destination, part, found, existing)?;
+            Inspection::Taken(destination, existing) => {
+                let target_state = self.target_state_of(&destination, part, existing, fate)?;
                 if target_state.is_none() && !part.last && self.dry_run.is_none() {
                     // No later restore would resume or remove the large temporary file of an interrupted one.
                     let _ = destination.temporary().remove();
@@ -87,33 +87,33 @@ impl Survey {
 
     /// Decides whether an existing entry is kept or replaced. A shorter file with the snapshot's mtime is judged by its
     /// content, because either a power failure or a program that keeps mtimes may have shortened it.
-    fn judge(&self, destination: &Destination, found: &Metadata, part: &Part) -> Existing {
-        if self.overwrite.keeps_file(found, &part.attributes, part.len) {
+    fn judge(&self, destination: &Destination, existing: &Metadata, part: &Part) -> Existing {
+        if self.overwrite.keeps_file(existing, &part.attributes, part.len) {
             return Existing::Kept;
         }
-        if !self.overwrite.keeps(found, &part.attributes) {
+        if !self.overwrite.keeps(existing, &part.attributes) {
             return Existing::Replaced;
         }
-        match compare_start(self.keys.clone(), destination, found, &part.pieces) {
+        match compare_start(self.keys.clone(), destination, existing, &part.pieces) {
             Start::Same => Existing::Replaced,
             Start::Different => Existing::Kept,
             // An interrupted write-back often ends at a page boundary.
-            Start::Unknown if found.len.is_multiple_of(PAGE_BYTES) => Existing::Replaced,
+            Start::Unknown if existing.len.is_multiple_of(PAGE_BYTES) => Existing::Replaced,
             Start::Unknown => Existing::MaybeTruncated,
         }
     }
 
     /// Tracks databases and their journals. Returns false for a journal that must not be restored.
-    fn admit(&mut self, inspection: &Inspection, existing: Existing, part: &Part) -> bool {
+    fn admit(&mut self, inspection: &Inspection, fate: Existing, part: &Part) -> bool {
         let Some(DirectoryFrame { state: DirectoryState::Found(_), journals, .. }) = self.stack.last_mut() else {
             return true;
         };
         match inspection {
-            Inspection::Taken(file, found) => {
+            Inspection::Taken(file, existing) => {
                 // A database that an earlier run has restored may be in use, so the journal beside it is its own.
-                let is_restored = self.overwrite.keeps_all() && found.len == part.len && !is_begun(found);
-                let kept = (is_restored || existing != Existing::Replaced).then_some(found);
-                journals.admit(file, kept, part)
+                let is_restored = self.overwrite.keeps_all() && existing.len == part.len && !is_begun(existing);
+                let kept_entry = (is_restored || fate != Existing::Replaced).then_some(existing);
+                journals.admit(file, kept_entry, part)
             }
             Inspection::Free(Some(file)) => journals.admit(file, None, part),
             Inspection::Free(None) | Inspection::Blocked => true,
@@ -126,38 +126,38 @@ impl Survey {
         &mut self,
         destination: &Destination,
         part: &Part,
-        found: Metadata,
-        existing: Existing,
+        existing: Metadata,
+        fate: Existing,
     ) -> io::Result<Option<TargetState>> {
         let wanted = &part.attributes;
-        if existing == Existing::MaybeTruncated {
+        if fate == Existing::MaybeTruncated {
             return Err(io::Error::other(MAY_BE_CUT));
         }
-        if existing == Existing::Kept {
+        if fate == Existing::Kept {
             self.keep(&destination.path, part.len);
             return Ok(None);
         }
-        if found.kind != Kind::File {
-            destination::check_not_device(&found, part.is_image)?;
-            if found.kind == Kind::Directory && !destination.is_empty_directory()? {
+        if existing.kind != Kind::File {
+            destination::check_not_device(&existing, part.is_image)?;
+            if existing.kind == Kind::Directory && !destination.is_empty_directory()? {
                 return Err(destination::in_the_way(io::ErrorKind::DirectoryNotEmpty.into()));
             }
-            return Ok(Some(TargetState::Replace(found.kind)));
+            return Ok(Some(TargetState::Replace(existing.kind)));
         }
 
         // Immutable and append-only flags are set by the write stage, so such files must be compared.
-        let seems_same = found.len == part.len && found.mtime == wanted.mtime && wanted.flags & LOCKS == 0;
+        let seems_same = existing.len == part.len && existing.mtime == wanted.mtime && wanted.flags & LOCKS == 0;
         // A foreign file, or one with unexpected hard links, is replaced rather than modified.
-        let is_unsafe_in_place = destination::is_unsafe_in_place(&found, wanted, part.links);
+        let is_unsafe_in_place = destination::is_unsafe_in_place(&existing, wanted, part.links);
         if self.overwrite == Overwrite::IfChanged
             && seems_same
-            && (!is_unsafe_in_place || destination.has_attributes(&self.rights, &found, wanted)?)
+            && (!is_unsafe_in_place || destination.has_attributes(&self.rights, &existing, wanted)?)
         {
             self.outcome.unchanged += 1;
             self.progress.files.add(1);
             self.progress.bytes.add(part.len);
-            return self.adjust(destination, &found, wanted, part.first_name.as_deref()).map(|()| None);
+            return self.adjust(destination, &existing, wanted, part.first_name.as_deref()).map(|()| None);
         }
-        Ok(Some(TargetState::Amend(Box::new(found))))
+        Ok(Some(TargetState::Amend(Box::new(existing))))
     }
 }

@@ -55,9 +55,9 @@ pub struct Journals {
 }
 
 impl Journals {
-    /// Records a file of the snapshot and the entry that is `kept` in its place. Returns false if it must not be
+    /// Records a file of the snapshot and the entry that is `kept_entry` in its place. Returns false if it must not be
     /// restored, because it is the journal of a kept database.
-    pub fn admit(&mut self, file: &Destination, kept: Option<&Metadata>, part: &Part) -> bool {
+    pub fn admit(&mut self, file: &Destination, kept_entry: Option<&Metadata>, part: &Part) -> bool {
         // Names come in order, so a file is forgotten once its journals can no longer follow.
         for paths in [&mut self.kept, &mut self.restored] {
             paths.retain(|path| file.path.as_os_str().as_bytes().starts_with(path.as_os_str().as_bytes()));
@@ -67,23 +67,23 @@ impl Journals {
             return false;
         }
 
-        match kept {
+        match kept_entry {
             None => {
                 self.stale.remove(&file.path);
                 self.restored.push(file.path.clone());
                 self.find_beside(file);
             }
             // The kept file matches the snapshot, so it counts as restored.
-            Some(found) if found.len == part.len && found.mtime == part.attributes.mtime => {
+            Some(existing) if existing.len == part.len && existing.mtime == part.attributes.mtime => {
                 self.stale.remove(&file.path);
                 self.restored.push(file.path.clone());
             }
-            Some(found) => {
+            Some(existing) => {
                 self.kept.push(file.path.clone());
                 if let Some(journal) = self.stale.get_mut(&file.path) {
                     journal.is_in_snapshot = true;
                 } else if part.len > WAL_HEADER_BYTES {
-                    self.add_if_empty(file, found);
+                    self.add_if_empty(file, existing);
                 }
             }
         }
@@ -96,13 +96,13 @@ impl Journals {
     }
 
     /// Records a kept file if it is an empty journal of a restored database.
-    fn add_if_empty(&mut self, journal: &Destination, found: &Metadata) {
+    fn add_if_empty(&mut self, journal: &Destination, existing: &Metadata) {
         let Some(database) = database_of(&journal.path).filter(|path| self.restored.contains(path)) else { return };
-        let is_empty = found.len == 0 || found.len == WAL_HEADER_BYTES && has_journal_magic(journal);
-        if found.kind == Kind::File && is_empty {
+        let is_empty = existing.len == 0 || existing.len == WAL_HEADER_BYTES && has_journal_magic(journal);
+        if existing.kind == Kind::File && is_empty {
             let path = journal.path.clone();
-            let len = found.len;
-            let mtime = found.mtime;
+            let len = existing.len;
+            let mtime = existing.mtime;
             let stale = StaleJournal { path, database, len, mtime, is_in_snapshot: true, is_empty };
             self.stale.insert(journal.path.clone(), stale);
         }
@@ -110,14 +110,14 @@ impl Journals {
 
     /// Records the existing journals of a database that is being restored as stale, if they may hold transactions.
     fn find_beside(&mut self, database: &Destination) {
-        let existing = self.existing.get_or_insert_with(|| list(database));
-        for path in existing.remove(&database.path).unwrap_or_default() {
+        let journals_by_database = self.existing.get_or_insert_with(|| list(database));
+        for path in journals_by_database.remove(&database.path).unwrap_or_default() {
             let journal = beside(database, path.clone());
-            let Ok(Some(found)) = journal.stat() else { continue };
-            if is_active(&journal, &found, database) {
+            let Ok(Some(existing)) = journal.stat() else { continue };
+            if is_active(&journal, &existing, database) {
                 let database = database.path.clone();
-                let len = found.len;
-                let mtime = found.mtime;
+                let len = existing.len;
+                let mtime = existing.mtime;
                 let stale = StaleJournal { path, database, len, mtime, is_in_snapshot: false, is_empty: false };
                 self.stale.insert(journal.path, stale);
             }
@@ -167,7 +167,7 @@ pub fn is_database(file: &Destination) -> bool {
         has_journal_magic(&beside(file, path.into()))
     };
     starts_with(file, DATABASE_MAGIC)
-        || file.stat().is_ok_and(|found| found.is_some()) && JOURNALS.iter().any(has_journal)
+        || file.stat().is_ok_and(|existing| existing.is_some()) && JOURNALS.iter().any(has_journal)
 }
 
 fn has_journal_magic(file: &Destination) -> bool {
@@ -175,12 +175,12 @@ fn has_journal_magic(file: &Destination) -> bool {
 }
 
 /// Whether a journal may hold transactions. SQLite retires one by truncating it, or by zeroing its header.
-fn is_active(journal: &Destination, found: &Metadata, database: &Destination) -> bool {
-    if found.kind != Kind::File || found.len == 0 {
+fn is_active(journal: &Destination, existing: &Metadata, database: &Destination) -> bool {
+    if existing.kind != Kind::File || existing.len == 0 {
         return false;
     }
     if has_journal_magic(journal) {
-        return found.len != WAL_HEADER_BYTES;
+        return existing.len != WAL_HEADER_BYTES;
     }
     // It may be unreadable. The name alone proves nothing, as in `travel` and `travel-journal`.
     !starts_with(journal, &[0]) && starts_with(database, DATABASE_MAGIC)
@@ -206,19 +206,19 @@ pub async fn warn_of_omitted_wal(view: &View, snapshot: &Snapshot, file: &Path, 
 pub async fn report(
     context: &Context,
     snapshot: &Snapshot,
-    job: &RestoreJob,
+    run: &RestoreJob,
     is_single_file: bool,
     mut outcome: RestoreOutcome,
 ) -> RestoreOutcome {
     if outcome.stale_journals.is_empty() {
         return outcome;
     }
-    let view = View::new(context.clone(), job.segments.clone());
-    let start = job.path.as_deref().unwrap_or(Path::new("/"));
+    let view = View::new(context.clone(), run.segments.clone());
+    let start = run.path.as_deref().unwrap_or(Path::new("/"));
     let start = if is_single_file { start.parent().unwrap_or(start) } else { start };
 
     for mut journal in std::mem::take(&mut outcome.stale_journals) {
-        let stored_path = start.join(journal.path.strip_prefix(&job.target).unwrap_or(&journal.path));
+        let stored_path = start.join(journal.path.strip_prefix(&run.target).unwrap_or(&journal.path));
         let stored = view.lookup(snapshot, &stored_path).await.ok();
         let is_same = stored.as_ref().is_some_and(|entry| {
             matches!(entry.what, What::File { len, .. } if len == journal.len)

@@ -37,7 +37,7 @@ use super::{
 };
 use crate::{keys::Keys, paths, progress::Progress};
 
-/// The state of the survey, which persists between waves.
+/// The state of the survey, which persists between batches.
 pub struct Survey {
     rights: Rights,
     overwrite: Overwrite,
@@ -48,11 +48,11 @@ pub struct Survey {
     progress: Arc<Progress>,
     /// The stack of entered directories, starting with the target.
     stack: Vec<DirectoryFrame>,
-    /// The file that continues in the next wave.
+    /// The file that continues in the next batch.
     continuing: Option<(Destination, TargetState)>,
     /// Its temporary file from an interrupted restore.
     partial: Option<Arc<PartialFile>>,
-    /// Whether to skip the rest of the file that the last wave did not finish.
+    /// Whether to skip the rest of the file that the last batch did not finish.
     pub rest_skipped: bool,
     outcome: RestoreOutcome,
 }
@@ -122,7 +122,7 @@ impl Survey {
         }
     }
 
-    /// The path of the file that continues in the next wave.
+    /// The path of the file that continues in the next batch.
     pub fn continuing_file(&self) -> Option<&Path> {
         self.continuing.as_ref().map(|(destination, _)| &*destination.path)
     }
@@ -134,29 +134,29 @@ impl Survey {
 
     /// Runs the walked steps against the target, and returns the work that remains for the write stage.
     pub fn plan_wave(&mut self, walked: Walked) -> Wave {
-        let Walked { steps, outcome, last } = walked;
+        let Walked { steps, outcome, last: is_last } = walked;
         self.outcome = outcome;
         self.rest_skipped = false;
 
-        let mut wave = Wave::default();
+        let mut batch = Wave::default();
         for step in steps {
             match step {
                 Step::Enter(path, wanted, verdict) => self.enter(path, &wanted, verdict),
-                Step::Make(path, what, link, wanted, first) => {
-                    let made = self.create_special(&path, &what, link, &wanted, first.as_deref());
-                    self.record_failure(&path, made);
+                Step::Make(path, what, link, wanted, link_source) => {
+                    let result = self.create_special(&path, &what, link, &wanted, link_source.as_deref());
+                    self.record_failure(&path, result);
                 }
-                Step::Part(path, part) => wave.parts.extend(self.plan_part(path, part)),
-                Step::HardLink(path, link) => wave.after.extend(self.plan_hard_link(path, link)),
-                Step::Leave(attributes) => wave.after.extend(self.leave(attributes)),
+                Step::Part(path, part) => batch.parts.extend(self.plan_part(path, part)),
+                Step::HardLink(path, link) => batch.after.extend(self.plan_hard_link(path, link)),
+                Step::Leave(attributes) => batch.after.extend(self.leave(attributes)),
             }
         }
 
-        if last {
+        if is_last {
             self.outcome.stale_journals.extend(self.stack.iter_mut().flat_map(|frame| frame.journals.take_stale()));
         }
-        wave.outcome = std::mem::take(&mut self.outcome);
-        wave
+        batch.outcome = std::mem::take(&mut self.outcome);
+        batch
     }
 }
 
@@ -170,23 +170,23 @@ enum Inspection {
 }
 
 impl Survey {
-    fn record_failure(&mut self, path: &Path, done: io::Result<()>) {
-        if let Err(error) = done {
+    fn record_failure(&mut self, path: &Path, result: io::Result<()>) {
+        if let Err(error) = result {
             self.outcome.failed(path, &error, "");
         }
     }
 
     /// In a dry run, reports the action and returns true.
     fn report_if_dry_run(&self, action: RestoreAction, path: &Path) -> bool {
-        if let Some(listing) = &self.dry_run {
-            listing.report(action, path);
+        if let Some(listener) = &self.dry_run {
+            listener.report(action, path);
         }
         self.dry_run.is_some()
     }
 
-    /// Finds out whether `path`, in the directory that was entered last, is free, taken or blocked. `first` is given if
-    /// the entry is the first name of a file with hard links.
-    fn inspect(&mut self, path: &Path, first: Option<&First>) -> io::Result<Inspection> {
+    /// Finds out whether `path`, in the directory that was entered last, is free, taken or blocked. `link_source` is
+    /// given if the entry is the first name of a file with hard links.
+    fn inspect(&mut self, path: &Path, link_source: Option<&First>) -> io::Result<Inspection> {
         let destination =
             |directory: &Arc<dyn Directory>| Destination { directory: directory.clone(), path: path.into() };
         let destination = match self.stack.last().map(|frame| &frame.state) {
@@ -196,21 +196,21 @@ impl Survey {
             Some(DirectoryState::Found(directory)) => destination(directory),
         };
 
-        let Some(found) = destination.stat()? else { return Ok(Inspection::Free(Some(destination))) };
-        if self.protected.protects(&destination, &found) {
+        let Some(existing) = destination.stat()? else { return Ok(Inspection::Free(Some(destination))) };
+        if self.protected.protects(&destination, &existing) {
             self.outcome.skipped_data_dirs.push(path.into());
             return Ok(Inspection::Blocked);
         }
         if let Some(frame) = self.stack.last_mut() {
             frame.case_sensitivity.check(&destination)?;
         }
-        if let Some(first) = first
+        if let Some(link_source) = link_source
             && self.dry_run.is_some()
         {
             // A dry run leaves the entry in place, and its hard links may exist already.
-            first.is(&destination, Identity::of(&found));
+            link_source.is(&destination, Identity::of(&existing));
         }
-        Ok(Inspection::Taken(destination, found))
+        Ok(Inspection::Taken(destination, existing))
     }
 
     /// Returns the step that creates a hard link. A dry run only reports what that step would do.
@@ -224,12 +224,12 @@ impl Survey {
 
         let action = match inspection {
             Ok(Inspection::Blocked) => return None,
-            Ok(Inspection::Taken(_, found)) if self.overwrite.keeps_file(&found, &link.attributes, link.len) => {
+            Ok(Inspection::Taken(_, existing)) if self.overwrite.keeps_file(&existing, &link.attributes, link.len) => {
                 self.keep(&path, 0);
                 return None;
             }
-            Ok(Inspection::Taken(_, found)) => match link.first.there() {
-                Some((_, source_identity)) if source_identity == Identity::of(&found) => None,
+            Ok(Inspection::Taken(_, existing)) => match link.first.there() {
+                Some((_, source_identity)) if source_identity == Identity::of(&existing) => None,
                 _ => Some(RestoreAction::Replaced),
             },
             _ => Some(RestoreAction::Made),
@@ -258,41 +258,42 @@ impl Survey {
         &mut self,
         path: &Path,
         what: &What,
-        link: Option<LinkKind>,
+        link_kind: Option<LinkKind>,
         wanted: &Attributes,
-        first: Option<&First>,
+        link_source: Option<&First>,
     ) -> io::Result<()> {
-        let (destination, found) = match self.inspect(path, first)? {
+        let (destination, existing) = match self.inspect(path, link_source)? {
             Inspection::Blocked => return Ok(()),
             Inspection::Free(destination) => (destination, None),
-            Inspection::Taken(destination, found) => {
+            Inspection::Taken(destination, existing) => {
                 // An earlier run may have created it, and stopped before it set the attributes.
-                let is_restored = self.overwrite.may_have_made(&found) && is_same(&destination, &found, what, wanted)?;
-                if !is_restored && self.overwrite.keeps(&found, wanted) {
+                let is_restored =
+                    self.overwrite.may_have_made(&existing) && is_same(&destination, &existing, what, wanted)?;
+                if !is_restored && self.overwrite.keeps(&existing, wanted) {
                     self.keep(path, 0);
                     return Ok(());
                 }
-                if is_same(&destination, &found, what, wanted)? {
+                if is_same(&destination, &existing, what, wanted)? {
                     self.outcome.others += 1;
-                    return self.adjust(&destination, &found, wanted, first);
+                    return self.adjust(&destination, &existing, wanted, link_source);
                 }
-                (Some(destination), Some(found.kind))
+                (Some(destination), Some(existing.kind))
             }
         };
 
         // A dry run counts the entry here, and a real run once it has created it.
         self.outcome.others += u64::from(self.dry_run.is_some());
-        let action = if found.is_some() { RestoreAction::Replaced } else { RestoreAction::Made };
+        let action = if existing.is_some() { RestoreAction::Replaced } else { RestoreAction::Made };
         let Some(destination) = destination else { return Ok(()) };
         if self.report_if_dry_run(action, path) {
             return Ok(());
         }
 
-        let made = destination::replace(&destination, found, |destination| {
+        let created = destination::replace(&destination, existing, |destination| {
             let directory = &destination.directory;
             let name = destination.name()?;
-            let made = match what {
-                What::Symlink { target } => match link {
+            let created = match what {
+                What::Symlink { target } => match link_kind {
                     Some(kind) => directory.link(name, &paths::os(target), kind)?,
                     None => directory.symlink(name, &paths::os(target))?,
                 },
@@ -306,13 +307,13 @@ impl Survey {
                 }
                 _ => directory.create_node(name, wanted.kind, 0)?,
             };
-            self.outcome.attributes_set(path, made.set_attributes(wanted));
-            Ok(made)
+            self.outcome.attributes_set(path, created.set_attributes(wanted));
+            Ok(created)
         })?;
         self.outcome.others += 1;
 
-        if let Some(first) = first {
-            first.is(&destination, Identity::of(&made.metadata()?));
+        if let Some(link_source) = link_source {
+            link_source.is(&destination, Identity::of(&created.metadata()?));
         }
         Ok(())
     }
@@ -321,35 +322,35 @@ impl Survey {
     fn adjust(
         &self,
         destination: &Destination,
-        found: &Metadata,
+        existing: &Metadata,
         wanted: &Attributes,
-        first: Option<&First>,
+        link_source: Option<&First>,
     ) -> io::Result<()> {
-        let held = destination.hold_found(found)?;
-        let has_attributes = destination::has_attributes(&*held, &self.rights, found, wanted)?;
-        let adjusted = if has_attributes || self.report_if_dry_run(RestoreAction::Adjusted, &destination.path) {
+        let handle = destination.hold_found(existing)?;
+        let has_attributes = destination::has_attributes(&*handle, &self.rights, existing, wanted)?;
+        let result = if has_attributes || self.report_if_dry_run(RestoreAction::Adjusted, &destination.path) {
             Ok(())
         } else {
-            held.set_attributes(wanted)
+            handle.set_attributes(wanted)
         };
-        if let Some(first) = first {
-            first.is(destination, Identity::of(&held.metadata()?));
+        if let Some(link_source) = link_source {
+            link_source.is(destination, Identity::of(&handle.metadata()?));
         }
-        adjusted
+        result
     }
 }
 
 /// Whether the existing entry is the wanted symbolic link, device, pipe or socket, so that it need not be replaced.
-fn is_same(destination: &Destination, found: &Metadata, what: &What, wanted: &Attributes) -> io::Result<bool> {
-    Ok(match (what, found.kind) {
+fn is_same(destination: &Destination, existing: &Metadata, what: &What, wanted: &Attributes) -> io::Result<bool> {
+    Ok(match (what, existing.kind) {
         (What::Symlink { target }, Kind::Symlink) => {
             destination.directory.read_link(destination.name()?)? == paths::os(target)
         }
         (What::CharDevice { rdev }, Kind::CharDevice) | (What::BlockDevice { rdev }, Kind::BlockDevice) => {
-            found.rdev == *rdev
+            existing.rdev == *rdev
         }
         // Another user who created it may still be listening on it.
-        (What::Fifo, Kind::Fifo) | (What::Socket, Kind::Socket) => !destination::is_foreign(found, wanted),
+        (What::Fifo, Kind::Fifo) | (What::Socket, Kind::Socket) => !destination::is_foreign(existing, wanted),
         _ => false,
     })
 }

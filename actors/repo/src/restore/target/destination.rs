@@ -55,30 +55,30 @@ impl Destination {
     pub fn stat(&self) -> io::Result<Option<Metadata>> {
         match self.directory.stat(self.name()?) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            found => found.map(Some),
+            result => result.map(Some),
         }
     }
 
-    /// Opens a handle to the entry, and fails unless it has the identity `found`.
-    pub fn hold(&self, found: Identity) -> io::Result<Box<dyn Handle>> {
-        let held = self.directory.open_handle(self.name()?)?;
-        if Identity::of(&held.metadata()?) != found {
+    /// Opens a handle to the entry, and fails unless it has the identity `expected`.
+    pub fn hold(&self, expected: Identity) -> io::Result<Box<dyn Handle>> {
+        let handle = self.directory.open_handle(self.name()?)?;
+        if Identity::of(&handle.metadata()?) != expected {
             return Err(replaced_error());
         }
-        Ok(held)
+        Ok(handle)
     }
 
-    /// Like `hold`, but also compares mode, group, length and mtime. An attacker could delete the file, have its inode
-    /// number reused, and move the new file here.
-    pub fn hold_found(&self, found: &Metadata) -> io::Result<Box<dyn Handle>> {
-        let attributes_of = |is: &Metadata| (is.mode, is.gid, is.len, is.mtime);
-        let held = self.hold(Identity::of(found))?;
-        if attributes_of(&held.metadata()?) == attributes_of(found) { Ok(held) } else { Err(replaced_error()) }
+    /// Like `open_verified`, but also compares mode, group, length and mtime. An attacker could delete the file, have
+    /// its inode number reused, and move the new file here.
+    pub fn hold_found(&self, existing: &Metadata) -> io::Result<Box<dyn Handle>> {
+        let attributes_of = |metadata: &Metadata| (metadata.mode, metadata.gid, metadata.len, metadata.mtime);
+        let handle = self.hold(Identity::of(existing))?;
+        if attributes_of(&handle.metadata()?) == attributes_of(existing) { Ok(handle) } else { Err(replaced_error()) }
     }
 
     /// Whether the existing entry has the `wanted` attributes.
-    pub fn has_attributes(&self, rights: &Rights, found: &Metadata, wanted: &Attributes) -> io::Result<bool> {
-        has_attributes(&*self.hold_found(found)?, rights, found, wanted)
+    pub fn has_attributes(&self, rights: &Rights, existing: &Metadata, wanted: &Attributes) -> io::Result<bool> {
+        has_attributes(&*self.hold_found(existing)?, rights, existing, wanted)
     }
 
     pub fn is_empty_directory(&self) -> io::Result<bool> {
@@ -131,8 +131,8 @@ pub struct Identity {
 }
 
 impl Identity {
-    pub fn of(found: &Metadata) -> Self {
-        Self { device: found.device, inode: found.inode, owner: found.uid, kind: found.kind }
+    pub fn of(metadata: &Metadata) -> Self {
+        Self { device: metadata.device, inode: metadata.inode, owner: metadata.uid, kind: metadata.kind }
     }
 }
 
@@ -157,41 +157,41 @@ pub fn short_hash(path: &Path) -> String {
     blake3::hash(path.as_os_str().as_bytes()).to_hex()[..16].into()
 }
 
-/// Creates an entry with `make`, replacing the existing entry of kind `found`, if any.
+/// Creates an entry with `create`, replacing the existing entry of kind `existing_kind`, if any.
 pub fn replace<T>(
     destination: &Destination,
-    found: Option<Kind>,
-    make: impl FnOnce(&Destination) -> io::Result<T>,
+    existing_kind: Option<Kind>,
+    create: impl FnOnce(&Destination) -> io::Result<T>,
 ) -> io::Result<T> {
-    match found {
-        None => make(destination),
+    match existing_kind {
+        None => create(destination),
         Some(Kind::Directory) => {
             // A rename cannot put another kind of entry in place of a directory.
             destination.remove().map_err(in_the_way)?;
-            make(destination)
+            create(destination)
         }
         Some(_) => {
             // The existing entry stays until its replacement is complete.
             let temporary = destination.temporary();
             temporary.clear()?;
-            let made = make(&temporary).and_then(|made| temporary.rename(destination).map(|()| made));
-            if made.is_err() {
+            let created = create(&temporary).and_then(|created| temporary.rename(destination).map(|()| created));
+            if created.is_err() {
                 // A leftover temporary file is harmless.
                 let _ = temporary.remove();
             }
-            made
+            created
         }
     }
 }
 
 /// Fails if a file would replace a device node. An image does not replace a symbolic link either, because LVM and udev
 /// name devices by links.
-pub fn check_not_device(found: &Metadata, is_image: bool) -> io::Result<()> {
-    let reason = match found.kind {
+pub fn check_not_device(existing: &Metadata, is_image: bool) -> io::Result<()> {
+    let reason = match existing.kind {
         Kind::BlockDevice => "a block device has its name",
         Kind::Symlink if is_image => "a link that may lead to a block device has its name",
         // Device number 0 is no device, but the mark of a deleted file in an overlay.
-        Kind::CharDevice if found.rdev != 0 => {
+        Kind::CharDevice if existing.rdev != 0 => {
             return Err(io::Error::other("a device has its name, and is never replaced by a file"));
         }
         _ => return Ok(()),
@@ -221,53 +221,58 @@ pub fn stat_below(directory: Arc<dyn Directory>, below: &Path) -> io::Result<Met
 
 /// Opens the parent of such a path, and returns it with the last name.
 pub fn parent_below(mut directory: Arc<dyn Directory>, below: &Path) -> io::Result<(Arc<dyn Directory>, Name<'_>)> {
-    if let Some(way) = below.parent() {
-        for name in way {
+    if let Some(parents) = below.parent() {
+        for name in parents {
             directory = directory.directory(Name::new(name)?)?;
         }
     }
     Ok((directory, Name::last_of(below)?))
 }
 
-/// Whether `held`, whose metadata is `found`, has the `wanted` attributes.
-pub fn has_attributes(held: &dyn Handle, rights: &Rights, found: &Metadata, wanted: &Attributes) -> io::Result<bool> {
-    let lacks_group = wanted.group.is_some_and(|gid| gid != found.gid && rights.is_member(gid));
-    if lacks_group && found.uid == rights.own.0 {
+/// Whether `handle`, whose metadata is `existing`, has the `wanted` attributes.
+pub fn has_attributes(
+    handle: &dyn Handle,
+    rights: &Rights,
+    existing: &Metadata,
+    wanted: &Attributes,
+) -> io::Result<bool> {
+    let lacks_group = wanted.group.is_some_and(|gid| gid != existing.gid && rights.is_member(gid));
+    if lacks_group && existing.uid == rights.own.0 {
         return Ok(false);
     }
 
-    let wanted = wanted.for_group(found.gid);
-    let has_mode = wanted.kind == Kind::Symlink || found.mode == wanted.mode;
-    let has_owner = wanted.owner.is_none_or(|owner| owner == (found.uid, found.gid));
-    if !has_mode || !has_owner || found.mtime != wanted.mtime {
+    let wanted = wanted.for_group(existing.gid);
+    let has_mode = wanted.kind == Kind::Symlink || existing.mode == wanted.mode;
+    let has_owner = wanted.owner.is_none_or(|owner| owner == (existing.uid, existing.gid));
+    if !has_mode || !has_owner || existing.mtime != wanted.mtime {
         return Ok(false);
     }
     let is_wanted = |name: &Blob| wanted.xattrs.iter().any(|xattr| xattr.name == *name);
-    let counts =
+    let is_compared =
         |xattr: &&Xattr| rights.may_set(&xattr.name) && (!is_preserved_xattr(&xattr.name) || is_wanted(&xattr.name));
-    Ok(held.xattrs()?.iter().filter(counts).eq(&wanted.xattrs))
+    Ok(handle.xattrs()?.iter().filter(is_compared).eq(&wanted.xattrs))
 }
 
 /// Whether a file has unexpected hard links or is foreign, and so must not be changed in place. A user who can rename
 /// entries could have moved any file here, and would gain access to it.
-pub fn is_unsafe_in_place(found: &Metadata, wanted: &Attributes, links: u64) -> bool {
-    let has_unexpected_links = found.links > 1 && links == 1;
-    has_unexpected_links || is_foreign(found, wanted)
+pub fn is_unsafe_in_place(existing: &Metadata, wanted: &Attributes, links: u64) -> bool {
+    let has_unexpected_links = existing.links > 1 && links == 1;
+    has_unexpected_links || is_foreign(existing, wanted)
 }
 
 /// Whether the file's owner, group or mode grants write access that `wanted` does not. Such a user may have it open or
 /// memory-mapped and write to it at any time, so its content is never reused.
-pub fn is_foreign(found: &Metadata, wanted: &Attributes) -> bool {
+pub fn is_foreign(existing: &Metadata, wanted: &Attributes) -> bool {
     wanted.owner.is_some_and(|(owner, group)| {
-        let others_write = found.mode & !wanted.mode & OTHERS_WRITE != 0;
-        let other_group_writes = group != found.gid && found.mode & GROUP_WRITES != 0;
-        owner != found.uid || others_write || other_group_writes
+        let others_write = existing.mode & !wanted.mode & OTHERS_WRITE != 0;
+        let other_group_writes = group != existing.gid && existing.mode & GROUP_WRITES != 0;
+        owner != existing.uid || others_write || other_group_writes
     })
 }
 
 /// Sets attributes where they differ.
-pub fn adjust(held: &dyn Handle, rights: &Rights, found: &Metadata, wanted: &Attributes) -> io::Result<()> {
-    if has_attributes(held, rights, found, wanted)? { Ok(()) } else { held.set_attributes(wanted) }
+pub fn adjust(handle: &dyn Handle, rights: &Rights, existing: &Metadata, wanted: &Attributes) -> io::Result<()> {
+    if has_attributes(handle, rights, existing, wanted)? { Ok(()) } else { handle.set_attributes(wanted) }
 }
 
 #[cfg(test)]

@@ -36,7 +36,7 @@ pub struct Prepared {
     pub found: Option<Metadata>,
     /// Whether its parent is world-writable.
     is_anybodys: bool,
-    /// The users who could swap the target. `within` covers its entries.
+    /// The users who could swap the target. `entry_swap_risk` covers its entries.
     pub swap_risk: SwapRisk,
     pub within: EntrySwapRisk,
     pub is_empty: bool,
@@ -61,13 +61,13 @@ impl Prepared {
         target: &Path,
     ) -> Result<(), RepoError> {
         const SHARED_STICKY: u32 = 0o1002;
-        let Some(found) = &self.found else { return Ok(()) };
+        let Some(existing) = &self.found else { return Ok(()) };
         let intended_owner = wanted.and_then(|wanted| Some(wanted.owner?.0));
-        let is_foreign = ![Some(0), Some(self.rights.own.0), intended_owner].contains(&Some(found.uid));
+        let is_foreign = ![Some(0), Some(self.rights.own.0), intended_owner].contains(&Some(existing.uid));
         let would_become_private = is_selected
             && !self.is_empty
             && !options.overwrite.keeps_all()
-            && found.mode & SHARED_STICKY == SHARED_STICKY
+            && existing.mode & SHARED_STICKY == SHARED_STICKY
             && wanted.is_some_and(|wanted| wanted.mode & SHARED_STICKY != SHARED_STICKY);
         let reason = if self.is_anybodys && is_foreign && !options.trust_directories {
             "belongs to another user, and any user could have created it. Restore to a new directory or, if nobody \
@@ -81,81 +81,84 @@ impl Prepared {
         Err(RepoError::invalid(format!("{} {reason}", target.display())))
     }
 
-    /// Returns the attributes that the target keeps instead of `wanted`, those of the snapshot's directory `from`.
-    /// `None` means that it gets `wanted`; root then restricts access before anything is written. `is_selected` is
-    /// false if the target only leads to the selected entries.
+    /// Returns the attributes that the target keeps instead of `wanted`, those of the snapshot's directory
+    /// `stored_path`. `None` means that it gets `wanted`; root then restricts access before anything is written.
+    /// `is_selected` is false if the target only leads to the selected entries.
     pub fn keep(
         &self,
         wanted: &Attributes,
-        from: Option<&Path>,
+        stored_path: Option<&Path>,
         is_selected: bool,
         options: &RestoreOptions,
         target: &Path,
     ) -> Result<Option<Kept>, RepoError> {
         // This is a dry run, and the target does not exist.
-        let Some(held) = self.directory.as_deref() else { return Ok(None) };
+        let Some(directory) = self.directory.as_deref() else { return Ok(None) };
 
         // Changing the owner of an empty directory exposes nothing.
         let swap_risk = if self.is_empty { SwapRisk::Nobody } else { self.swap_risk };
-        let found = self.found.as_ref();
-        let is_another = found.is_some_and(|found| self.is_another(found, wanted, from, target));
-        let stays = found.is_some_and(|found| {
-            toctou_guard::keeps_attributes(options.overwrite, held, &self.rights, (found, wanted), target)
+        let existing = self.found.as_ref();
+        let is_unrelated = existing.is_some_and(|existing| self.is_another(existing, wanted, stored_path, target));
+        let policy_keeps = existing.is_some_and(|existing| {
+            toctou_guard::keeps_attributes(options.overwrite, directory, &self.rights, (existing, wanted), target)
         });
 
-        let kept = swap_risk.keep(held, &self.rights, wanted, target, stays || is_another);
+        let kept = swap_risk.keep(directory, &self.rights, wanted, target, policy_keeps || is_unrelated);
         let mut kept = kept.map_err(|error| refused(target, error))?;
         if let Some(kept) = &mut kept
-            && is_another
+            && is_unrelated
             && !options.overwrite.keeps_all()
         {
             kept.problem = Some(ANOTHER);
         }
 
-        if let Some(found) = found
+        if let Some(existing) = existing
             && !is_selected
-            && let Some(own) =
-                Kept::on_the_way(held, &self.rights, found, target).map_err(|error| refused(target, error))?
+            && let Some(current) =
+                Kept::on_the_way(directory, &self.rights, existing, target).map_err(|error| refused(target, error))?
         {
-            kept = Some(own);
+            kept = Some(current);
         }
 
         match (&kept, &options.dry_run) {
-            (Some(_), None) if stays || !is_selected => {
-                if let Some(found) = found {
-                    toctou_guard::warn_if_exposed(found, wanted, target);
+            (Some(_), None) if policy_keeps || !is_selected => {
+                if let Some(existing) = existing {
+                    toctou_guard::warn_if_exposed(existing, wanted, target);
                 }
             }
             (Some(_), _) => {}
-            (None, Some(listing)) => {
-                let differs = |found| !toctou_guard::has_access_of(held, &self.rights, found, wanted).unwrap_or(false);
-                if found.is_some_and(differs) {
-                    listing.report(RestoreAction::Adjusted, target);
+            (None, Some(listener)) => {
+                let differs =
+                    |existing| !toctou_guard::has_access_of(directory, &self.rights, existing, wanted).unwrap_or(false);
+                if existing.is_some_and(differs) {
+                    listener.report(RestoreAction::Adjusted, target);
                 }
             }
-            (None, None) if self.is_empty => toctou_guard::set_attributes_early(held, &self.rights, wanted),
-            (None, None) => toctou_guard::close(held, &self.rights, wanted, target),
+            (None, None) if self.is_empty => toctou_guard::set_attributes_early(directory, &self.rights, wanted),
+            (None, None) => toctou_guard::close(directory, &self.rights, wanted, target),
         }
         Ok(kept)
     }
 
     /// Whether a non-empty target seems not to be the restored directory, as when /home/ada is restored into /home. It
-    /// counts as the same if its path ends with `from` (/mnt/home/ada), a restore left it unfinished, or its owner and
-    /// mode match. This matters only to root. If other users could swap it, `SwapRisk::keep` decides.
-    fn is_another(&self, found: &Metadata, wanted: &Attributes, from: Option<&Path>, target: &Path) -> bool {
+    /// counts as the same if its path ends with `stored_path` (/mnt/home/ada), a restore left it unfinished, or its
+    /// owner and mode match. This matters only to root. If other users could swap it,
+    /// `SwapRisk::decide_kept_attributes` decides.
+    fn is_another(&self, existing: &Metadata, wanted: &Attributes, stored_path: Option<&Path>, target: &Path) -> bool {
         let is_safe_from_swaps = self.swap_risk == SwapRisk::Nobody || self.rights.trusts_directories;
         if !self.rights.all || !is_safe_from_swaps || self.is_fresh {
             return false;
         }
-        let has_its_path = from.is_some_and(|from| target.ends_with(from.strip_prefix("/").unwrap_or(from)));
-        if has_its_path || has_same_owner_and_mode(found, wanted) {
+        let has_its_path = stored_path
+            .is_some_and(|stored_path| target.ends_with(stored_path.strip_prefix("/").unwrap_or(stored_path)));
+        if has_its_path || has_same_owner_and_mode(existing, wanted) {
             return false;
         }
 
         // Any user with write access could forge the marker of an unfinished restore.
         let trusts_marker = self.within.all != SwapRisk::Several;
-        let is_unfinished =
-            trusts_marker && self.directory.as_deref().is_some_and(|held| toctou_guard::is_begun(held, found, target));
+        let is_unfinished = trusts_marker
+            && self.directory.as_deref().is_some_and(|directory| toctou_guard::is_begun(directory, existing, target));
         !is_unfinished
     }
 
@@ -167,18 +170,18 @@ impl Prepared {
         if options.dry_run.is_some() {
             return;
         }
-        let Some(held) = self.directory.as_deref() else { return };
-        if let Some(found) = held.metadata().ok().filter(is_begun)
-            && let Ok(had) = toctou_guard::attributes(held, &found, &self.rights)
+        let Some(directory) = self.directory.as_deref() else { return };
+        if let Some(existing) = directory.metadata().ok().filter(is_begun)
+            && let Ok(current) = toctou_guard::attributes(directory, &existing, &self.rights)
         {
             // If it stayed marked as unfinished, the next restore into it would change its owner.
-            let _ = held.set_attributes(&Attributes { mode, xattrs: Vec::new(), ..had });
+            let _ = directory.set_attributes(&Attributes { mode, xattrs: Vec::new(), ..current });
         }
     }
 }
 
-fn has_same_owner_and_mode(found: &Metadata, wanted: &Attributes) -> bool {
-    found.mode == wanted.mode && wanted.owner.is_none_or(|owner| owner == (found.uid, found.gid))
+fn has_same_owner_and_mode(existing: &Metadata, wanted: &Attributes) -> bool {
+    existing.mode == wanted.mode && wanted.owner.is_none_or(|owner| owner == (existing.uid, existing.gid))
 }
 
 fn refused(target: &Path, error: io::Error) -> RepoError {
@@ -193,46 +196,47 @@ pub fn prepare(
     platform: Platform,
 ) -> Result<Prepared, RepoError> {
     let overwrite = options.overwrite;
-    let is_dry = options.dry_run.is_some();
-    let fail = |error| refused(target, error);
-    let protected = DataDirGuard::new(&**files, &options.data_dirs);
-    protected.check_target(&**files, target)?;
+    let is_dry_run = options.dry_run.is_some();
+    let to_target_error = |error| refused(target, error);
+    let data_dir_guard = DataDirGuard::new(&**files, &options.data_dirs);
+    data_dir_guard.check_target(&**files, target)?;
 
     let trusts_directories = options.trust_directories;
     // On Windows, files inherit their owner and rights even if an administrator restores them.
-    let all = files.may_set_owner() && platform.target != System::Windows;
+    let has_root_privileges = files.may_set_owner() && platform.target != System::Windows;
     let groups = files.own_groups();
     let own_uid = match files.own_user() {
-        Some(uid) if !all => uid,
+        Some(uid) if !has_root_privileges => uid,
         _ => 0,
     };
-    let own = (own_uid, groups.last().copied().unwrap_or(0));
-    let assumed = Rights { all, own, groups, modes: true, trusts_directories, platform };
+    let own_ids = (own_uid, groups.last().copied().unwrap_or(0));
+    let assumed_rights =
+        Rights { all: has_root_privileges, own: own_ids, groups, modes: true, trusts_directories, platform };
 
-    let Way { mut directory, mut swap_risk, mut within, missing } = match open(&**files, target) {
+    let Way { mut directory, mut swap_risk, within: mut entry_swap_risk, missing } = match open(&**files, target) {
         Err(error) if error.kind() == io::ErrorKind::NotADirectory => {
             return Err(RepoError::invalid(format!(
                 "{} or one of its parents is not a directory. To restore a single file, give the directory that it goes into",
                 target.display()
             )));
         }
-        resolved => resolved.map_err(fail)?,
+        resolved => resolved.map_err(to_target_error)?,
     };
 
-    let mut found = None;
+    let mut existing = None;
     let mut is_empty = true;
-    let mut is_fresh = true;
-    let mut unlocked = None;
+    let mut has_only_lost_found = true;
+    let mut made_writable = None;
     let mut created = Vec::new();
     if missing.is_empty() {
-        found = Some(directory.metadata().map_err(fail)?);
+        existing = Some(directory.metadata().map_err(to_target_error)?);
         // Root needs no permission.
-        if !is_dry && !files.may_set_owner() {
-            unlocked = Unlocked::new(&directory);
+        if !is_dry_run && !files.may_set_owner() {
+            made_writable = Unlocked::new(&directory);
         }
-        let names = directory.names().map_err(fail)?;
+        let names = directory.names().map_err(to_target_error)?;
         is_empty = names.is_empty();
-        is_fresh = names.iter().all(|name| name == "lost+found");
+        has_only_lost_found = names.iter().all(|name| name == "lost+found");
         if !is_empty && overwrite == Overwrite::Refuse {
             return Err(RepoError::invalid(format!(
                 "{} exists and is not empty: restore to another directory, or use --overwrite to choose how to treat \
@@ -240,53 +244,57 @@ pub fn prepare(
                 target.display()
             )));
         }
-    } else if is_dry {
-        let rights = assumed;
+    } else if is_dry_run {
+        let rights = assumed_rights;
         let directory = None;
-        let is_anybodys = false;
+        let is_parent_world_writable = false;
         return Ok(Prepared {
             rights,
             directory,
-            found,
-            is_anybodys,
+            found: existing,
+            is_anybodys: is_parent_world_writable,
             swap_risk,
-            within,
+            within: entry_swap_risk,
             is_empty,
-            is_fresh,
-            protected,
-            unlocked,
+            is_fresh: has_only_lost_found,
+            protected: data_dir_guard,
+            unlocked: made_writable,
             created,
         });
     } else {
         for name in &missing {
-            let name = Name::new(name).map_err(fail)?;
+            let name = Name::new(name).map_err(to_target_error)?;
             let is_target = created.len() + 1 == missing.len();
-            let made = if is_target { directory.create_private_dir(name) } else { directory.create_dir(name) };
-            directory = made.map_err(fail)?;
+            let new_directory = if is_target { directory.create_private_dir(name) } else { directory.create_dir(name) };
+            directory = new_directory.map_err(to_target_error)?;
             created.push(directory.clone());
         }
-        swap_risk = within.all;
+        swap_risk = entry_swap_risk.all;
         if files.may_set_owner() && swap_risk != SwapRisk::Nobody {
             toctou_guard::begin_at(&*directory, target);
         }
-        within = within.made();
+        entry_swap_risk = entry_swap_risk.made();
     }
 
     // A dry run cannot create the probe file, so it assumes that new files get the ids of this process.
-    let is_anybodys = !is_dry && has_world_writable_parent(&**files, target);
-    let rights = if is_dry { assumed } else { probe_rights(assumed, target, &directory).map_err(fail)? };
+    let is_parent_world_writable = !is_dry_run && has_world_writable_parent(&**files, target);
+    let rights = if is_dry_run {
+        assumed_rights
+    } else {
+        probe_rights(assumed_rights, target, &directory).map_err(to_target_error)?
+    };
     let directory = Some(directory);
     Ok(Prepared {
         rights,
         directory,
-        found,
-        is_anybodys,
+        found: existing,
+        is_anybodys: is_parent_world_writable,
         swap_risk,
-        within,
+        within: entry_swap_risk,
         is_empty,
-        is_fresh,
-        protected,
-        unlocked,
+        is_fresh: has_only_lost_found,
+        protected: data_dir_guard,
+        unlocked: made_writable,
         created,
     })
 }
@@ -294,13 +302,13 @@ pub fn prepare(
 /// Whether the target's parent is world-writable.
 fn has_world_writable_parent(files: &dyn Files, target: &Path) -> bool {
     const ANYBODY_WRITES: u32 = 0o002;
-    let above = files.open_parent(target).and_then(|(above, _)| above.metadata());
-    above.is_ok_and(|above| above.mode & ANYBODY_WRITES != 0)
+    let parent = files.open_parent(target).and_then(|(parent, _)| parent.metadata());
+    parent.is_ok_and(|parent| parent.mode & ANYBODY_WRITES != 0)
 }
 
 /// Opens the target, or its deepest existing ancestor.
 fn open(files: &dyn Files, target: &Path) -> io::Result<Way> {
-    let link = files.stat(target).ok().filter(|found| found.kind == Kind::Symlink);
+    let link = files.stat(target).ok().filter(|metadata| metadata.kind == Kind::Symlink);
     // The link may lead to a disk that is not mounted, so its destination is not created.
     if link.is_some() && files.directory(target).is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
         return Err(io::Error::other("it is a symbolic link to a directory that does not exist"));
@@ -315,21 +323,21 @@ fn open(files: &dyn Files, target: &Path) -> io::Result<Way> {
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, reason));
         }
         (Some(_), _) | (_, None) => files.directory(target),
-        (None, Some(_)) => files.open_parent(target).and_then(|(above, name)| above.directory(name)),
+        (None, Some(_)) => files.open_parent(target).and_then(|(ancestor, name)| ancestor.directory(name)),
     };
 
     // A process that cannot change owners needs no guard against swaps.
     let swap_risk = SwapRisk::Nobody;
-    let within = EntrySwapRisk::NOBODY;
+    let entry_swap_risk = EntrySwapRisk::NOBODY;
     let mut missing = Vec::new();
     let mut opened = opened;
-    let mut above = target;
+    let mut ancestor = target;
     while opened.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
-        missing.insert(0, Name::last_of(above)?.as_os().to_owned());
-        above = above.parent().ok_or(io::ErrorKind::NotFound)?;
-        opened = files.directory(above);
+        missing.insert(0, Name::last_of(ancestor)?.as_os().to_owned());
+        ancestor = ancestor.parent().ok_or(io::ErrorKind::NotFound)?;
+        opened = files.directory(ancestor);
     }
-    Ok(Way { directory: opened?, swap_risk, within, missing })
+    Ok(Way { directory: opened?, swap_risk, within: entry_swap_risk, missing })
 }
 
 /// Corrects the `assumed` rights by creating a file in the target, which shows whether it stores owners and modes.
@@ -338,21 +346,21 @@ fn probe_rights(assumed: Rights, target: &Path, directory: &Arc<dyn Directory>) 
     let probe = Destination { directory: directory.clone(), path: target.join("probe") }.temporary();
     probe.clear()?;
     let mut file = probe.create_file()?;
-    let made = file.metadata();
+    let created = file.metadata();
     // Some file systems report success for chown but ignore it.
-    let mut can_change_owner = |made: &Metadata| {
-        let wanted = with_other_owner(made);
+    let mut can_change_owner = |created: &Metadata| {
+        let wanted = with_other_owner(created);
         let _ = file.set_attributes(&wanted);
-        file.metadata().is_ok_and(|given| wanted.owner == Some((given.uid, given.gid)))
+        file.metadata().is_ok_and(|after_chown| wanted.owner == Some((after_chown.uid, after_chown.gid)))
     };
-    let all = assumed.all && made.as_ref().is_ok_and(&mut can_change_owner);
+    let has_root_privileges = assumed.all && created.as_ref().is_ok_and(&mut can_change_owner);
     probe.remove()?;
-    let made = made?;
-    Ok(Rights { all, own: (made.uid, made.gid), modes: is_begun(&made), ..assumed })
+    let created = created?;
+    Ok(Rights { all: has_root_privileges, own: (created.uid, created.gid), modes: is_begun(&created), ..assumed })
 }
 
-/// Returns attributes whose owner and group differ from those of `made`.
-fn with_other_owner(made: &Metadata) -> Attributes {
-    let owner = Some((made.uid ^ 1, made.gid ^ 1));
-    Attributes { kind: Kind::File, mode: 0o600, owner, group: None, mtime: made.mtime, xattrs: Vec::new(), flags: 0 }
+/// Returns attributes whose owner and group differ from those of `created`.
+fn with_other_owner(created: &Metadata) -> Attributes {
+    let owner = Some((created.uid ^ 1, created.gid ^ 1));
+    Attributes { kind: Kind::File, mode: 0o600, owner, group: None, mtime: created.mtime, xattrs: Vec::new(), flags: 0 }
 }

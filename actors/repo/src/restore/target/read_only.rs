@@ -37,14 +37,14 @@ impl Drop for Unlocked {
 }
 
 fn set_mode(directory: &dyn Directory, mode: u32) -> io::Result<()> {
-    let found = directory.metadata()?;
+    let metadata = directory.metadata()?;
     let xattrs = directory.xattrs()?;
     directory.set_attributes(&Attributes {
-        kind: found.kind,
+        kind: metadata.kind,
         mode,
         owner: None,
         group: None,
-        mtime: found.mtime,
+        mtime: metadata.mtime,
         xattrs,
         flags: 0,
     })

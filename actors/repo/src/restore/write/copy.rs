@@ -37,11 +37,11 @@ pub fn copy(
     to: &Destination,
     attributes: &Attributes,
 ) -> io::Result<(Identity, io::Result<()>)> {
-    let found = from.hold(identity)?.metadata()?;
-    let created = match found.kind {
+    let source_metadata = from.hold(identity)?.metadata()?;
+    let created = match source_metadata.kind {
         Kind::File => return copy_file(from, identity, to, attributes),
         Kind::Symlink => to.directory.symlink(to.name()?, &from.directory.read_link(from.name()?)?)?,
-        kind => to.directory.create_node(to.name()?, kind, found.rdev)?,
+        kind => to.directory.create_node(to.name()?, kind, source_metadata.rdev)?,
     };
     let attributes_result = created.set_attributes(attributes);
     Ok((Identity::of(&created.metadata()?), attributes_result))
@@ -54,18 +54,18 @@ fn copy_file(
     attributes: &Attributes,
 ) -> io::Result<(Identity, io::Result<()>)> {
     let mut source = from.open()?;
-    let found: Metadata = source.metadata()?;
-    if Identity::of(&found) != identity {
+    let source_metadata: Metadata = source.metadata()?;
+    if Identity::of(&source_metadata) != identity {
         return Err(io::Error::other("it was replaced during the restore"));
     }
     let temporary = to.temporary();
     temporary.clear()?;
     let mut target = temporary.create_file()?;
-    let copied = copy_range(&mut *source, &mut *target, 0..found.len, &mut 0).and_then(|()| {
-        target.end(found.len)?;
-        let set = target.set_attributes(attributes);
-        let made = target.metadata()?;
-        temporary.rename_new(to).map(|()| (Identity::of(&made), set))
+    let copied = copy_range(&mut *source, &mut *target, 0..source_metadata.len, &mut 0).and_then(|()| {
+        target.end(source_metadata.len)?;
+        let attributes_result = target.set_attributes(attributes);
+        let created = target.metadata()?;
+        temporary.rename_new(to).map(|()| (Identity::of(&created), attributes_result))
     });
     // The next restore replaces a leftover temporary file.
     copied.inspect_err(|_| _ = temporary.remove())
@@ -78,18 +78,18 @@ pub fn copy_range(
     range: Range<u64>,
     written: &mut u64,
 ) -> io::Result<()> {
-    let mut at = range.start;
-    while at < range.end
-        && let Some(data) = source.data_after(at)?.filter(|data| data.start < range.end)
+    let mut offset = range.start;
+    while offset < range.end
+        && let Some(data) = source.data_after(offset)?.filter(|data| data.start < range.end)
     {
-        at = data.end.min(range.end);
+        offset = data.end.min(range.end);
         // Only whole blocks can be cloned. The bytes before and after them are copied.
-        let blocks_start = data.start.next_multiple_of(CLONE_ALIGNMENT).min(at);
-        let blocks_end = (at - at % CLONE_ALIGNMENT).max(blocks_start);
+        let blocks_start = data.start.next_multiple_of(CLONE_ALIGNMENT).min(offset);
+        let blocks_end = (offset - offset % CLONE_ALIGNMENT).max(blocks_start);
         copy_bytes(source, target, data.start..blocks_start, written)?;
         let cloned = target.clone_range(source, blocks_start..blocks_end);
         *written += cloned;
-        copy_bytes(source, target, blocks_start + cloned..at, written)?;
+        copy_bytes(source, target, blocks_start + cloned..offset, written)?;
     }
     Ok(())
 }
@@ -103,12 +103,12 @@ fn copy_bytes(
     let step = probe::limit(Limit::RestoreBufferBytes, BUFFER_BYTES);
     let mut buffer = Vec::new();
     source.seek(range.start);
-    for at in range.clone().step_by(step) {
-        buffer.resize((range.end - at).min(step as u64) as usize, 0);
+    for offset in range.clone().step_by(step) {
+        buffer.resize((range.end - offset).min(step as u64) as usize, 0);
         if !read_full(source, &mut buffer)? {
             return Err(io::Error::new(ErrorKind::UnexpectedEof, "it was truncated during the restore"));
         }
-        target.write_at(at, &buffer)?;
+        target.write_at(offset, &buffer)?;
         *written += buffer.len() as u64;
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! The state of a file that is being restored, which may last for several waves.
+//! The state of a file that is being restored, which may last for several batches.
 
 use std::{io, ops::Range};
 
@@ -28,7 +28,7 @@ pub struct Writing {
     /// The reason why the file was abandoned.
     pub failed: Option<Failure>,
     pub written: u64,
-    /// The number of bytes that could not be restored. `reason` holds the first error.
+    /// The number of bytes that could not be restored. `first_error` holds the first error.
     pub lost: u64,
     /// Whether stored data of the file could not be read.
     pub has_damage: bool,
@@ -60,17 +60,17 @@ impl Writing {
         }
     }
 
-    /// Abandons the file after a write of `more` bytes failed, and removes it to free its space.
-    pub fn give_up(&mut self, error: &io::Error, more: u64) {
+    /// Abandons the file after a write of `failed_write_bytes` bytes failed, and removes it to free its space.
+    pub fn give_up(&mut self, error: &io::Error, failed_write_bytes: u64) {
         if self.handle.take().is_some() {
-            let made = self.temporary.take().or_else(|| self.is_new.then(|| self.destination.clone()));
+            let created = self.temporary.take().or_else(|| self.is_new.then(|| self.destination.clone()));
             // The next restore replaces a leftover temporary file.
-            if let Some(made) = made {
-                let _ = made.remove();
+            if let Some(created) = created {
+                let _ = created.remove();
             }
         }
         let reason = self.not_restored_message(&error.to_string());
-        let refusal = WriteRefusal::of(error, self.written + more);
+        let refusal = WriteRefusal::of(error, self.written + failed_write_bytes);
         let limitation = Unsupported::of(error).and_then(|unsupported| unsupported.limitations.first().copied());
         self.failed = Some(Failure { reason, refusal, limitation, is_reported: false });
     }

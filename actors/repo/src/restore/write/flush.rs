@@ -13,7 +13,7 @@ use futures_util::{FutureExt as _, future::BoxFuture};
 
 use crate::context::Context;
 
-/// A flush starts after so many waves, about 32 MiB by default. More flushes would mostly rewrite the same metadata.
+/// A flush starts after so many batches, about 32 MiB by default. More flushes would mostly rewrite the same metadata.
 const WAVES_PER_FLUSH: usize = 4;
 
 /// One directory on each file system that a restore has written to, by device number.
@@ -23,13 +23,13 @@ pub type Disks = BTreeMap<u64, Arc<dyn Directory>>;
 #[derive(Default)]
 pub struct Flusher {
     running: Option<BoxFuture<'static, Option<io::Error>>>,
-    /// Waves that were written since the last flush started.
+    /// Batches that were written since the last flush started.
     waves: usize,
     error: Option<io::Error>,
 }
 
 impl Flusher {
-    /// Counts a written wave and starts a flush if one is due. The restore never waits for it.
+    /// Counts a written batch and starts a flush if one is due. The restore never waits for it.
     pub fn wave_written(&mut self, context: &Context, disks: &Disks) {
         self.waves += 1;
         if let Some(error) = self.running.as_mut().and_then(|running| running.now_or_never()) {
@@ -44,17 +44,19 @@ impl Flusher {
 
     /// Flushes everything that was written, and returns the first error of any flush.
     pub async fn finish(self, context: &Context, disks: &Disks) -> Option<io::Error> {
-        let last = flush(context, disks).await;
-        let early = match self.running {
+        let last_error = flush(context, disks).await;
+        let running_error = match self.running {
             Some(running) => running.await,
             None => None,
         };
-        self.error.or(early).or(last)
+        self.error.or(running_error).or(last_error)
     }
 }
 
 /// Starts to flush every disk, also after an error.
 fn flush(context: &Context, disks: &Disks) -> BoxFuture<'static, Option<io::Error>> {
     let disks = disks.clone();
-    run_blocking(&*context.blocking, move || disks.values().fold(None, |first, disk| first.or(disk.sync().err())))
+    run_blocking(&*context.blocking, move || {
+        disks.values().fold(None, |first_error, disk| first_error.or(disk.sync().err()))
+    })
 }

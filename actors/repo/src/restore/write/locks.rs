@@ -23,7 +23,9 @@ impl Lock {
     pub fn set(self, outcome: &mut RestoreOutcome) {
         let locked = match self.what {
             Locked::Directory(directory) => directory.lock(self.flags),
-            Locked::File(destination, made) => destination.hold(made).and_then(|held| held.lock(self.flags)),
+            Locked::File(destination, identity) => {
+                destination.hold(identity).and_then(|handle| handle.lock(self.flags))
+            }
         };
         if let Err(error) = locked {
             outcome.failed(&self.path, &error, "its immutable or append-only flag could not be restored: ");

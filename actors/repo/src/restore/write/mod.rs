@@ -1,4 +1,4 @@
-//! The write stage of a restore: writes a wave's files on all cores, then runs the steps that depend on them.
+//! The write stage of a restore: writes a batch's files on all cores, then runs the steps that depend on them.
 //!
 //! `file` writes the parts of one file, `resumable` continues an interrupted one, and `write_failures` remembers a full
 //! disk. `locks` and `flush` finish the restore.
@@ -17,7 +17,6 @@ use env::files::{Kind, LOCKS, Unsupported};
 use protocol::path::{Path, PathBuf};
 
 use self::{
-    copy,
     file::PartWriter,
     file_in_progress::Writing,
     flush::{Disks, Flusher},
@@ -37,11 +36,11 @@ use super::{
 };
 use crate::{context::Context, error::RepoError, progress::Progress};
 
-/// The state of the write stage, which persists between waves.
+/// The state of the write stage, which persists between batches.
 pub struct Target {
     rights: Rights,
     overwrite: Overwrite,
-    /// The file that the last wave did not finish.
+    /// The file that the last batch did not finish.
     open: Option<Writing>,
     write_failures: Arc<WriteFailures>,
     /// The file systems that something was restored to.
@@ -55,8 +54,11 @@ pub struct Target {
 
 impl Target {
     pub fn new(prepared: &Prepared, overwrite: Overwrite, write_failures: Arc<WriteFailures>) -> Self {
-        let at = prepared.directory.iter().filter_map(|at| Some((at.metadata().ok()?.device, at.clone())));
-        let disks = at.collect();
+        let directory = prepared
+            .directory
+            .iter()
+            .filter_map(|directory| Some((directory.metadata().ok()?.device, directory.clone())));
+        let disks = directory.collect();
         let outcome = RestoreOutcome::default();
         Self {
             rights: prepared.rights,
@@ -89,40 +91,41 @@ impl Target {
         outcome
     }
 
-    /// Retries the refused files, runs the `after` steps, and then starts `begins`, the file that continues in the next
-    /// wave. That file comes last because it is large and could use up the space that the others need.
+    /// Retries the refused files, runs the `follow_ups` steps, and then starts `large_file_start`, the file that
+    /// continues in the next batch. That file comes last because it is large and could use up the space that the others
+    /// need.
     fn rest(
         &mut self,
         mut writer: PartWriter,
         mut refused_files: Vec<(PlannedPart, Writing)>,
-        after: Vec<After>,
-        begins: Option<PlannedPart>,
+        follow_ups: Vec<After>,
+        large_file_start: Option<PlannedPart>,
     ) {
         // Retry the smallest first, so that as many as possible fit.
-        refused_files.sort_by_key(|(placed, _)| placed.part.len);
-        for (placed, _) in refused_files {
-            writer.part(placed);
+        refused_files.sort_by_key(|(planned, _)| planned.part.len);
+        for (planned, _) in refused_files {
+            writer.part(planned);
         }
-        for step in after {
+        for step in follow_ups {
             self.after(step);
         }
         writer.is_retry = false;
-        if let Some(placed) = begins {
-            writer.part(placed);
+        if let Some(planned) = large_file_start {
+            writer.part(planned);
         }
-        let failed = std::mem::take(&mut writer.retries);
-        for (placed, writing) in failed {
-            writer.put_aside(writing, placed.part.last);
+        let refused_again = std::mem::take(&mut writer.retries);
+        for (planned, file) in refused_again {
+            writer.put_aside(file, planned.part.last);
         }
         self.outcome.merge(writer.outcome);
         self.locks.extend(writer.locks);
         self.open = writer.open.or_else(|| self.open.take());
     }
 
-    /// Runs a step that must follow the wave's files: it creates a hard link, or sets the attributes of a finished
+    /// Runs a step that must follow the batch's files: it creates a hard link, or sets the attributes of a finished
     /// directory. Flags such as immutable are postponed to the end of the restore.
     fn after(&mut self, step: After) {
-        let (path, done) = match step {
+        let (path, result) = match step {
             After::HardLink(destination, link) => {
                 let linked = self.link(&destination, &link);
                 let linked = linked.map_err(|error| {
@@ -139,20 +142,21 @@ impl Target {
             }
             After::Leave(directory, path, attributes) => {
                 self.linked_in.remove(&path);
-                let found = directory.metadata();
-                if let Ok(found) = &found {
-                    self.disks.entry(found.device).or_insert_with(|| directory.clone());
+                let metadata = directory.metadata();
+                if let Ok(metadata) = &metadata {
+                    self.disks.entry(metadata.device).or_insert_with(|| directory.clone());
                 }
-                let done = found.and_then(|found| destination::adjust(&*directory, &self.rights, &found, &attributes));
+                let result = metadata
+                    .and_then(|metadata| destination::adjust(&*directory, &self.rights, &metadata, &attributes));
                 let flags = attributes.flags & LOCKS;
                 if flags != 0 {
                     self.locks.push(Lock { what: Locked::Directory(directory), path: path.clone(), flags });
                 }
-                (path, done)
+                (path, result)
             }
         };
 
-        if let Err(error) = done {
+        if let Err(error) = result {
             self.outcome.failed(&path, &error, "");
         }
     }
@@ -160,42 +164,43 @@ impl Target {
     /// Links `destination` to the first entry of its group, unless the overwrite rule keeps the file that is there. It
     /// makes a copy if the file system refuses the link.
     fn link(&mut self, destination: &Destination, link: &HardLink) -> io::Result<()> {
-        let found = destination.stat()?;
-        if found.is_some()
+        let existing = destination.stat()?;
+        if existing.is_some()
             && let Some(parent) = destination.path.parent()
         {
             self.linked_in.entry(parent.to_path_buf()).or_default().check(destination)?;
         }
-        if found.as_ref().is_some_and(|found| self.overwrite.keeps_file(found, &link.attributes, link.len)) {
+        if existing.as_ref().is_some_and(|existing| self.overwrite.keeps_file(existing, &link.attributes, link.len)) {
             self.outcome.kept += 1;
             return Ok(());
         }
 
-        if let Some(found) = &found
+        if let Some(existing) = &existing
             && link.attributes.kind == Kind::File
         {
-            destination::check_not_device(found, false)?;
+            destination::check_not_device(existing, false)?;
         }
 
-        let (first, identity) = link.first.there().ok_or_else(|| io::Error::other("that file was not restored"))?;
-        match found {
+        let (source, identity) = link.first.there().ok_or_else(|| io::Error::other("that file was not restored"))?;
+        match existing {
             // It is linked already.
-            Some(found) if Identity::of(&found) == identity => {}
-            Some(found) if found.kind == Kind::Directory && !destination.is_empty_directory()? => {
+            Some(existing) if Identity::of(&existing) == identity => {}
+            Some(existing) if existing.kind == Kind::Directory && !destination.is_empty_directory()? => {
                 return Err(destination::in_the_way(io::ErrorKind::DirectoryNotEmpty.into()));
             }
-            found => {
-                let existing = first.hold(identity)?;
+            existing => {
+                let source_handle = source.hold(identity)?;
                 let link_or_copy = |destination: &Destination| match destination
                     .directory
-                    .hard_link(destination.name()?, &*existing)
+                    .hard_link(destination.name()?, &*source_handle)
                 {
                     Err(error) if copy::has_to_copy(&error) => {
-                        copy::copy(&first, identity, destination, &link.attributes).map(Some)
+                        copy::copy(&source, identity, destination, &link.attributes).map(Some)
                     }
                     linked => linked.map(|()| None),
                 };
-                let made_copy = destination::replace(destination, found.map(|found| found.kind), link_or_copy)?;
+                let made_copy =
+                    destination::replace(destination, existing.map(|existing| existing.kind), link_or_copy)?;
                 // Later entries of the group are linked to the copy, if possible.
                 if let Some((copied, attributes_result)) = made_copy {
                     self.outcome.attributes_set(&destination.path, attributes_result);
@@ -209,48 +214,48 @@ impl Target {
     }
 }
 
-/// Writes the files of a wave in parallel. A single writer then retries those that the target refused, and runs the
+/// Writes the files of a batch in parallel. A single writer then retries those that the target refused, and runs the
 /// remaining steps.
 pub async fn write(
     context: &Context,
-    mut target: Target,
+    mut target_writer: Target,
     loaded: Loaded,
     progress: &Arc<Progress>,
 ) -> Result<Target, RepoError> {
-    let Loaded { wave, fetched } = loaded;
-    let Wave { mut parts, after, outcome } = wave;
-    let problems_before = target.outcome.problems.count;
-    target.outcome.merge(outcome);
-    target.outcome.bytes_fetched += fetched.bytes_fetched;
+    let Loaded { wave: batch, fetched } = loaded;
+    let Wave { mut parts, after: follow_ups, outcome } = batch;
+    let problems_before = target_writer.outcome.problems.count;
+    target_writer.outcome.merge(outcome);
+    target_writer.outcome.bytes_fetched += fetched.bytes_fetched;
     let mut errors = fetched.chunks.values().filter_map(|chunk| chunk.as_ref().err());
-    target.outcome.has_archived |= errors.any(RepoError::is_intended_archive);
+    target_writer.outcome.has_archived |= errors.any(RepoError::is_intended_archive);
     progress.bytes_moved.add(fetched.bytes_fetched);
 
-    let rights = target.rights;
-    let write_failures = target.write_failures.clone();
+    let rights = target_writer.rights;
+    let write_failures = target_writer.write_failures.clone();
     let fetched = Arc::new(fetched);
-    let new_writer = |open, is_retry| PartWriter {
+    let new_writer = |unfinished_file, is_retry| PartWriter {
         rights,
         fetched: fetched.clone(),
         progress: progress.clone(),
-        open,
+        open: unfinished_file,
         outcome: RestoreOutcome::default(),
         write_failures: write_failures.clone(),
         retries: Vec::new(),
         locks: Vec::new(),
         is_retry,
     };
-    let mut open = target.open.take();
-    // A file that continues in the next wave is started last, because it could use up the space of the others.
-    let begins = parts.pop_if(|placed| placed.part.first && !placed.part.last);
+    let mut unfinished_file = target_writer.open.take();
+    // A file that continues in the next batch is started last, because it could use up the space of the others.
+    let large_file_start = parts.pop_if(|planned| planned.part.first && !planned.part.last);
     let shares = compare::share(parts, context.cores());
     let shares_count = shares.len();
-    let jobs: Vec<_> = shares
+    let tasks: Vec<_> = shares
         .into_iter()
         .enumerate()
-        .map(|(number, parts)| {
-            // Only the first part can continue a file from the previous wave.
-            let continued = if number == 0 { open.take() } else { None };
+        .map(|(share_number, parts)| {
+            // Only the first part can continue a file from the previous batch.
+            let continued = if share_number == 0 { unfinished_file.take() } else { None };
             let mut writer = new_writer(continued, false);
             context.run(move || {
                 for part in parts {
@@ -261,24 +266,24 @@ pub async fn write(
         })
         .collect();
     let mut refused_files = Vec::new();
-    for (number, writer) in futures_util::future::join_all(jobs).await.into_iter().enumerate() {
-        target.outcome.merge(writer.outcome);
-        target.locks.extend(writer.locks);
+    for (share_number, writer) in futures_util::future::join_all(tasks).await.into_iter().enumerate() {
+        target_writer.outcome.merge(writer.outcome);
+        target_writer.locks.extend(writer.locks);
         refused_files.extend(writer.retries);
         // Only the last part can be unfinished.
-        if number + 1 == shares_count {
-            target.open = writer.open;
+        if share_number + 1 == shares_count {
+            target_writer.open = writer.open;
         }
     }
     let single_writer = new_writer(None, true);
-    if !refused_files.is_empty() || begins.is_some() || !after.is_empty() {
-        target = context
+    if !refused_files.is_empty() || large_file_start.is_some() || !follow_ups.is_empty() {
+        target_writer = context
             .run(move || {
-                target.rest(single_writer, refused_files, after, begins);
-                target
+                target_writer.rest(single_writer, refused_files, follow_ups, large_file_start);
+                target_writer
             })
             .await;
     }
-    progress.problems.add(target.outcome.problems.count - problems_before);
-    Ok(target)
+    progress.problems.add(target_writer.outcome.problems.count - problems_before);
+    Ok(target_writer)
 }

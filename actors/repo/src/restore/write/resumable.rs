@@ -28,35 +28,36 @@ impl PartialFile {
     /// because this restore may never overwrite it, and may need the space.
     pub fn take_over(destination: &Destination, first_part: &Part, rights: &Rights) -> Option<Arc<Self>> {
         let temporary = destination.temporary();
-        let partial = if first_part.last { None } else { Self::open(&temporary, rights) };
-        if partial.is_none() {
+        let resumable = if first_part.last { None } else { Self::open(&temporary, rights) };
+        if resumable.is_none() {
             // A leftover temporary file is harmless.
             let _ = temporary.remove();
         }
-        partial
+        resumable
     }
 
     /// Opens a temporary file for reading and for writing. Returns `None` if it cannot be resumed, or if it was
     /// replaced between the calls.
     fn open(temporary: &Destination, rights: &Rights) -> Option<Arc<Self>> {
-        temporary.stat().ok()?.filter(|found| is_resumable(found, rights))?;
+        temporary.stat().ok()?.filter(|existing| is_resumable(existing, rights))?;
         let writer = temporary.directory.reopen_file(temporary.name().ok()?).ok()?;
         // Check again through the handle, because the name may lead to another file by now.
-        let found = writer.metadata().ok().filter(|found| is_resumable(found, rights))?;
+        let existing = writer.metadata().ok().filter(|existing| is_resumable(existing, rights))?;
         let reader = temporary.open().ok()?;
-        if Identity::of(&reader.metadata().ok()?) != Identity::of(&found) {
+        if Identity::of(&reader.metadata().ok()?) != Identity::of(&existing) {
             return None;
         }
-        Some(Arc::new(Self { len: found.len, reader: Mutex::new(Some(reader)), writer: Mutex::new(Some(writer)) }))
+        Some(Arc::new(Self { len: existing.len, reader: Mutex::new(Some(reader)), writer: Mutex::new(Some(writer)) }))
     }
 
     /// Marks the file's next pieces as resumed, up to the first for which `is_same` fails.
     pub fn verify(&self, pieces: &mut [PieceAt], mut is_same: impl FnMut(&mut dyn SourceFile, &PieceAt) -> bool) {
         let mut reader = self.reader.lock().unwrap_or_else(PoisonError::into_inner);
-        for at in pieces {
+        for file_piece in pieces {
             let Some(source) = reader.as_mut() else { return };
-            at.is_resumed = at.offset.saturating_add(at.piece.len()) <= self.len && is_same(&mut **source, at);
-            if !at.is_resumed {
+            file_piece.is_resumed = file_piece.offset.saturating_add(file_piece.piece.len()) <= self.len
+                && is_same(&mut **source, file_piece);
+            if !file_piece.is_resumed {
                 *reader = None;
             }
         }
@@ -72,8 +73,8 @@ impl PartialFile {
     }
 }
 
-fn is_resumable(found: &Metadata, rights: &Rights) -> bool {
+fn is_resumable(existing: &Metadata, rights: &Rights) -> bool {
     // On a file system without modes, a new file would be no more private than this one.
-    let is_private = found.uid == rights.own.0 && (is_begun(found) || !rights.modes);
-    found.kind == Kind::File && found.links == 1 && found.len > 0 && is_private
+    let is_private = existing.uid == rights.own.0 && (is_begun(existing) || !rights.modes);
+    existing.kind == Kind::File && existing.links == 1 && existing.len > 0 && is_private
 }

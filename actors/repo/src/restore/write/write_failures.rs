@@ -20,7 +20,7 @@ use crate::restore::{
     target::destination::Destination,
 };
 
-/// The abandoned files that are remembered: far more than the waves that are loaded or written, which add one each.
+/// The abandoned files that are remembered: far more than the batches that are loaded or written, which add one each.
 const GIVEN_UP_MAX: usize = 64;
 
 /// The limits of the target that failed writes have revealed.
@@ -89,17 +89,17 @@ impl WriteFailures {
     /// Records a refused write.
     pub fn record_refusal(&self, destination: &Destination, refusal: WriteRefusal) {
         // If stat fails, writes to the directory will report their own errors.
-        let Ok(found) = destination.directory.metadata() else { return };
-        let mut known = self.known();
-        let least = known.refusals.entry(self.scope(refusal, &found)).or_insert(refusal);
-        if refusal.bytes < least.bytes {
-            *least = refusal;
+        let Ok(directory) = destination.directory.metadata() else { return };
+        let mut state = self.known();
+        let smallest = state.refusals.entry(self.scope(refusal, &directory)).or_insert(refusal);
+        if refusal.bytes < smallest.bytes {
+            *smallest = refusal;
         }
     }
 
     /// Forgets quota refusals after a file was replaced, because the remaining quota is then unknown.
     pub fn freed(&self) {
-        self.known().refusals.retain(|_, lack| lack.reason != io::ErrorKind::QuotaExceeded);
+        self.known().refusals.retain(|_, refusal| refusal.reason != io::ErrorKind::QuotaExceeded);
     }
 
     /// Whether any refusal is recorded.
@@ -109,24 +109,24 @@ impl WriteFailures {
 
     /// Marks an unfinished file as abandoned.
     pub fn give_up(&self, path: &Path) {
-        let given_up = &mut self.known().given_up;
-        given_up.push_front(path.into());
-        given_up.truncate(GIVEN_UP_MAX);
+        let abandoned = &mut self.known().given_up;
+        abandoned.push_front(path.into());
+        abandoned.truncate(GIVEN_UP_MAX);
     }
 
     pub fn is_given_up(&self, path: &Path) -> bool {
-        self.known().given_up.iter().any(|given_up| given_up == path)
+        self.known().given_up.iter().any(|abandoned| abandoned == path)
     }
 
-    /// Removes the rest of an abandoned file from a wave that was planned before the failure.
-    pub fn drop_given_up(&self, wave: &mut Wave) {
-        wave.parts.retain(|planned| planned.part.first || !self.is_given_up(&planned.destination.path));
+    /// Removes the rest of an abandoned file from a batch that was planned before the failure.
+    pub fn drop_given_up(&self, batch: &mut Wave) {
+        batch.parts.retain(|planned| planned.part.first || !self.is_given_up(&planned.destination.path));
     }
 
-    /// Removes and abandons the files that start in this wave and cannot fit.
-    pub fn leave_out(&self, wave: &mut Wave) {
-        let outcome = &mut wave.outcome;
-        wave.parts.retain(|PlannedPart { destination, target_state, part, .. }| {
+    /// Removes and abandons the files that start in this batch and cannot fit.
+    pub fn leave_out(&self, batch: &mut Wave) {
+        let outcome = &mut batch.outcome;
+        batch.parts.retain(|PlannedPart { destination, target_state, part, .. }| {
             let needed_bytes = if part.first { needed(part) } else { 0 };
             let refused = if needed_bytes > 0 { self.refuses(destination, needed_bytes) } else { None };
             if let Some(reason) = refused {
@@ -143,14 +143,14 @@ impl WriteFailures {
         });
     }
 
-    /// The error that writing `needed` bytes is known to cause, if any.
-    fn refuses(&self, destination: &Destination, needed: u64) -> Option<io::ErrorKind> {
+    /// The error that writing `needed_bytes` bytes is known to cause, if any.
+    fn refuses(&self, destination: &Destination, needed_bytes: u64) -> Option<io::ErrorKind> {
         // If stat fails, writes to the directory will report their own errors.
-        let found = destination.directory.metadata().ok()?;
+        let directory = destination.directory.metadata().ok()?;
         let refusals =
-            [None, Some(found.inode)].map(|within| self.known().refusals.get(&(found.device, within)).copied());
-        let mut refusals = refusals.into_iter().flatten().filter(|refusal| needed >= refusal.bytes);
-        let has_space = || destination.directory.free_space().is_ok_and(|free| needed <= free);
+            [None, Some(directory.inode)].map(|inode| self.known().refusals.get(&(directory.device, inode)).copied());
+        let mut refusals = refusals.into_iter().flatten().filter(|refusal| needed_bytes >= refusal.bytes);
+        let has_space = || destination.directory.free_space().is_ok_and(|free| needed_bytes <= free);
         // A disk that was full may have free space again. The other refusals cannot be checked.
         refusals
             .find(|refusal| refusal.reason != io::ErrorKind::StorageFull || !has_space())
@@ -163,5 +163,9 @@ fn needed(part: &Part) -> u64 {
     if part.pieces.iter().all(|piece| piece.same) || part.is_image {
         return 0;
     }
-    part.pieces.iter().filter(|at| !at.is_hole() && !at.is_resumed).map(|at| at.piece.len()).sum()
+    part.pieces
+        .iter()
+        .filter(|file_piece| !file_piece.is_hole() && !file_piece.is_resumed)
+        .map(|file_piece| file_piece.piece.len())
+        .sum()
 }

@@ -1,4 +1,4 @@
-//! Downloads by pack, for a job that knows far ahead which chunks it needs: a restore or a verification.
+//! Downloads by pack, for a run that knows far ahead which chunks it needs: a restore or a verification.
 //!
 //! The files of an old snapshot alternate between the packs of many backups. A plan covers many batches of files, and
 //! asks each pack once for all of them.
@@ -46,7 +46,7 @@ use crate::{
 pub const BATCH_BYTES: usize = 4 << 20;
 /// The plaintext of one plan. Two plans overlap, and at worst each spools that much.
 pub const PLAN_BYTES_MAX: usize = 1 << 30;
-/// The part of a job's memory that is not for responses, but for decrypted batches, plans and spools.
+/// The part of a run's memory that is not for responses, but for decrypted batches, plans and spools.
 const OTHER_BYTES: usize = 64 << 20;
 
 /// The batches to load at the same time, so that decryption keeps up with the link. More than the cores can decrypt would
@@ -55,7 +55,7 @@ pub fn batches_in_flight(context: &Context) -> usize {
     context.cores().clamp(2, 4)
 }
 
-/// The planned downloads of one job. Dropping it ends them.
+/// The planned downloads of one run. Dropping it ends them.
 pub struct Downloads {
     context: Context,
     index: Arc<Index>,
@@ -104,10 +104,11 @@ impl Downloads {
             return Ok(deliveries);
         }
         let ids: Vec<ChunkId> = batches.iter().flatten().map(|chunk| chunk.id).collect();
-        let numbers = batches.iter().enumerate().flat_map(|(number, batch)| std::iter::repeat_n(number, batch.len()));
-        let numbers: Vec<usize> = numbers.collect();
-        let homes = self.index.find_without_waiting(&ids).await?;
-        let (requests, routes) = schedule::schedule(&numbers, &homes);
+        let batch_numbers =
+            batches.iter().enumerate().flat_map(|(batch_number, batch)| std::iter::repeat_n(batch_number, batch.len()));
+        let batch_numbers: Vec<usize> = batch_numbers.collect();
+        let locations = self.index.find_without_waiting(&ids).await?;
+        let (requests, routes) = schedule::schedule(&batch_numbers, &locations);
 
         let spool = Arc::new(self.spool_for(batches));
         let mut queued = Vec::new();
@@ -118,7 +119,7 @@ impl Downloads {
             sources.push((in_memory, in_spool));
             queued.push(Queued { request, spool: spool.clone(), to_memory, to_spool });
         }
-        for ((id, batch), route) in ids.into_iter().zip(numbers).zip(routes) {
+        for ((id, batch), route) in ids.into_iter().zip(batch_numbers).zip(routes) {
             let Some(Route { request, range, is_spooled }) = route else { continue };
             let (in_memory, in_spool) = &sources[request];
             let source = if is_spooled { in_spool } else { in_memory };
@@ -129,7 +130,7 @@ impl Downloads {
         Ok(deliveries)
     }
 
-    /// Frees the disk space of the job's metadata, if two plans of this size may need it for their files.
+    /// Frees the disk space of the run's metadata, if two plans of this size may need it for their files.
     pub async fn make_space_for(&self, plan_bytes: u64) {
         self.index.spool.make_space_for(2 * plan_bytes).await;
     }

@@ -46,7 +46,7 @@ impl AsRef<[u8]> for Charged {
     }
 }
 
-/// The task that sends a job's requests.
+/// The task that sends a run's requests.
 pub struct Queue {
     pub context: Context,
     pub window: Window,
@@ -97,7 +97,12 @@ impl Queued {
 
     /// Sends the request, and delivers the response to memory and to the spool. Returns its length, or `None` if it
     /// failed.
-    async fn download(self, context: &Context, credit: OwnedSemaphorePermit, counter: &AtomicU64) -> Option<u64> {
+    async fn download(
+        self,
+        context: &Context,
+        credit: OwnedSemaphorePermit,
+        unreported_bytes: &AtomicU64,
+    ) -> Option<u64> {
         let Request { pack, range, spooled } = self.request;
         let bytes = match context.objects.get(&context.keys.pack(pack), Some(range.clone())).await {
             Ok(bytes) => bytes,
@@ -110,7 +115,7 @@ impl Queued {
             }
         };
         let bytes = Bytes::from_owner(Charged { bytes, _credit: credit });
-        counter.fetch_add(bytes.len() as u64, Relaxed);
+        unreported_bytes.fetch_add(bytes.len() as u64, Relaxed);
         let _ = self.to_memory.send(Ok(bytes.clone()));
 
         let pieces = spooled.iter().filter_map(|chunks| Some((chunks.start, super::cut(&bytes, range.start, chunks)?)));

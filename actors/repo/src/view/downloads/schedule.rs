@@ -2,8 +2,8 @@
 //!
 //! A response stays in memory for the batches that follow closely. Chunks that are needed later go to a spool.
 //!
-//! Invariant: the responses that one batch takes from memory lie within `NEAR_BYTES` of the newest one that it needs.
-//! That much credit therefore always lets the next batch proceed.
+//! Invariant: the responses that one batch takes from memory lie within `IN_MEMORY_SPAN_BYTES` of the newest one that
+//! it needs. That much credit therefore always lets the next batch proceed.
 
 use std::{collections::BTreeMap, ops::Range};
 
@@ -55,9 +55,10 @@ struct Use<'a> {
 
 /// Plans for chunks that are given in order, each with the number of its batch. Returns the requests, and a route for
 /// each chunk that has a location.
-pub fn schedule(batches: &[usize], homes: &[Option<Home>]) -> (Vec<Request>, Vec<Option<Route>>) {
-    let located = homes.iter().enumerate().filter_map(|(position, home)| Some((position, home.as_ref()?)));
-    let mut uses: Vec<_> = located.map(|(position, home)| Use { position, batch: batches[position], home }).collect();
+pub fn schedule(batch_numbers: &[usize], locations: &[Option<Home>]) -> (Vec<Request>, Vec<Option<Route>>) {
+    let located = locations.iter().enumerate().filter_map(|(position, location)| Some((position, location.as_ref()?)));
+    let mut uses: Vec<_> =
+        located.map(|(position, location)| Use { position, batch: batch_numbers[position], home: location }).collect();
     uses.sort_unstable_by_key(|chunk| (chunk.home.pack.name, chunk.home.offset));
     let limits = RangeLimits { gap: GAP_BYTES_MAX, len: RANGE_BYTES_MAX as u32, plain_len: u64::MAX };
     let mut groups = join_ranges(uses, limits, |chunk| (chunk.home.pack.name, chunk.home.offset, chunk.home.len, 0));
@@ -67,27 +68,27 @@ pub fn schedule(batches: &[usize], homes: &[Option<Home>]) -> (Vec<Request>, Vec
     // The bytes that have been requested once a batch has all of its chunks, for the batches that add to them.
     let mut requested_by_batch = BTreeMap::new();
     let mut requests = Vec::new();
-    let mut total = 0;
+    let mut total_bytes = 0;
     for group in &groups {
         let first = group[0].home;
         let end = group.iter().map(|chunk| chunk.home.range().end).fold(0, u64::max);
         let request = Request { pack: first.pack.name, range: first.range().start..end, spooled: Vec::new() };
-        total += request.len() as u64;
-        requested_by_batch.insert(group.iter().map(|chunk| chunk.batch).fold(usize::MAX, usize::min), total);
+        total_bytes += request.len() as u64;
+        requested_by_batch.insert(group.iter().map(|chunk| chunk.batch).fold(usize::MAX, usize::min), total_bytes);
         requests.push(request);
     }
 
-    let mut routes = vec![None; homes.len()];
+    let mut routes = vec![None; locations.len()];
     let mut requested_before = 0;
-    for (number, (group, request)) in groups.iter().zip(&mut requests).enumerate() {
-        for Use { position, batch, home } in group {
-            let requested = requested_by_batch.range(..=batch).next_back().map_or(total, |(_, bytes)| *bytes);
+    for (request_number, (group, request)) in groups.iter().zip(&mut requests).enumerate() {
+        for Use { position, batch, home: location } in group {
+            let requested = requested_by_batch.range(..=batch).next_back().map_or(total_bytes, |(_, bytes)| *bytes);
             // A chunk that is needed long after its response arrives goes to the spool, to free the memory.
             let is_spooled = requested - requested_before > probe::limit(Limit::SpoolBytes, NEAR_BYTES) as u64;
             if is_spooled {
-                add_range(&mut request.spooled, home.range());
+                add_range(&mut request.spooled, location.range());
             }
-            routes[*position] = Some(Route { request: number, range: home.range(), is_spooled });
+            routes[*position] = Some(Route { request: request_number, range: location.range(), is_spooled });
         }
         requested_before += request.len() as u64;
     }
