@@ -4,9 +4,11 @@
 //! seen before. Calls are idempotent, so they can be retried at another orchestrator.
 
 mod cluster_version;
+mod connect;
 mod first_dial;
 mod reachability;
 mod replica;
+mod report;
 mod roster;
 mod route;
 mod trust;
@@ -18,29 +20,25 @@ use std::{
 };
 
 use control::advice::sentences;
-use control::network::{
-    address_book::AddressBook,
-    addresses,
-    failover::{Candidates, Next},
-};
+use control::network::{address_book::AddressBook, failover::Candidates};
 use env::{Disk, Env};
-use probe::{Limit, Point};
+use probe::Limit;
 use protocol::{
     backoff::Backoff,
     failure::{Code, Failure},
     ids::ClusterId,
     limits,
-    record::Orchestrator,
     replicated::Enrollment,
-    wire::{Answer, Call, Hello, Inspect, Page, Readiness, Request},
+    wire::{Answer, Call, Page, Request},
 };
 
-use self::reachability::Reachability;
+use self::{connect::Connected, reachability::Reachability, report::Accounts};
 pub use self::{
+    report::LinkReport,
     route::{LastRoute, ROUTE},
     trust::Trust,
 };
-use crate::{AGENT, Endpoint, Pace, Peer, endpoint::first_of, peer::reply_to, tasks::Tasks};
+use crate::{Endpoint, Pace, Peer, peer::reply_to, tasks::Tasks};
 
 /// Short enough to try two dead orchestrators and reach a third within five seconds.
 const DIAL_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -60,21 +58,6 @@ const NOTICE: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(150);
 /// The delays after refusals by the rate limit, which admits one request in ten seconds.
 const RATE_LIMIT_BACKOFF: Backoff = Backoff::new(PAUSE, Duration::from_secs(5));
-
-/// A link's state and statistics.
-#[derive(Debug, Clone, Default)]
-pub struct LinkReport {
-    /// The orchestrator in use.
-    pub connected: Option<Orchestrator>,
-    /// The number of connections made after the first.
-    pub failovers: u64,
-    /// The monotonic time at which the last failover finished.
-    pub failover_done: Option<Duration>,
-    /// Bytes sent to orchestrators in all, on the wire.
-    pub bytes_sent: u64,
-    /// Bytes received from orchestrators in all, on the wire.
-    pub bytes_received: u64,
-}
 
 /// The ways to recover when all orchestrators have moved, or were rebuilt.
 #[derive(Clone, Copy)]
@@ -114,20 +97,6 @@ struct Inner {
     tries_for: Mutex<Duration>,
     /// Looks for a better route while a fallback is in use.
     returning: Tasks,
-}
-
-#[derive(Clone)]
-struct Connected {
-    /// Its entry in `candidates`.
-    address: String,
-    peer: Peer,
-}
-
-#[derive(Default)]
-struct Accounts {
-    report: LinkReport,
-    open: Option<Peer>,
-    ever: bool,
 }
 
 impl Link {
@@ -344,23 +313,6 @@ impl Link {
         }
     }
 
-    /// The link's state and statistics.
-    pub fn report(&self) -> LinkReport {
-        let accounts = lock(&self.0.report);
-        let mut report = accounts.report.clone();
-        if let Some(peer) = &accounts.open {
-            let stats = peer.connection().stats();
-            report.bytes_sent += stats.udp_tx.bytes;
-            report.bytes_received += stats.udp_rx.bytes;
-        }
-        report
-    }
-
-    /// The connection in use, for a call whose failure should not cause a failover.
-    pub fn peer(&self) -> Option<Peer> {
-        lock(&self.0.report).open.clone()
-    }
-
     /// The current trust anchors and addresses, for the caller to save.
     pub fn trust(&self) -> Trust {
         lock(&self.0.trust).clone()
@@ -375,159 +327,10 @@ impl Link {
         }
         self.0.endpoint.close().await;
     }
-
-    /// The open connection, or a new one.
-    #[env::boxed]
-    async fn connected(&self) -> Result<Connected, Failure> {
-        let mut current = self.0.current.lock().await;
-        if let Some(connected) = current.as_ref() {
-            if connected.peer.is_open() && !probe::buggify(Point::LinkLeaves) {
-                return Ok(connected.clone());
-            }
-            self.failed(&connected.address);
-            *current = None;
-        }
-        self.settle();
-        let address = self.next_address().await?;
-        match Box::pin(self.introduce_any(&address)).await {
-            Ok((address, peer, orchestrator)) => {
-                Box::pin(self.try_given_addresses()).await;
-                // The keyset that it sent may have changed its entry in `candidates`.
-                let lists_peer = |known: &&String| addresses::each(known).any(|one| one == peer.address());
-                let address = lock(&self.0.trust).addresses.iter().find(lists_peer).cloned().unwrap_or(address);
-                lock(&self.0.candidates).worked(&address);
-                let connected = Connected { address, peer };
-                *current = Some(connected.clone());
-                self.note(&connected, orchestrator);
-                self.record_route(connected.peer.route());
-                Ok(connected)
-            }
-            Err(failure) => {
-                self.failed(&address);
-                Box::pin(self.record_problem(&address, &failure)).await;
-                Err(failure)
-            }
-        }
-    }
-
-    /// Makes the next call use another orchestrator, unless a failover has happened since the report `since`.
-    #[env::boxed]
-    pub async fn fail_over(&self, since: &LinkReport) {
-        if self.report().failovers == since.failovers {
-            let connected = self.0.current.lock().await.clone();
-            if let Some(connected) = connected {
-                self.leave(connected).await;
-            }
-        }
-    }
-
-    /// Gives up a connection, unless someone else already has.
-    #[env::boxed]
-    async fn leave(&self, from: Connected) {
-        let mut current = self.0.current.lock().await;
-        if current.as_ref().is_some_and(|now| now.peer.connection().stable_id() == from.peer.connection().stable_id()) {
-            self.failed(&from.address);
-            *current = None;
-            self.settle();
-            from.peer.close();
-        }
-    }
-
-    fn failed(&self, address: &str) {
-        let jitter = u64::from_le_bytes(self.0.env.rng.array());
-        lock(&self.0.candidates).failed(address, self.0.env.clock.monotonic(), jitter);
-    }
-
-    /// Chooses the orchestrator to dial next, and waits if all are in backoff. Fails if no address is known.
-    async fn next_address(&self) -> Result<String, Failure> {
-        loop {
-            let now = self.0.env.clock.monotonic();
-            let wait = match lock(&self.0.candidates).next(now) {
-                Next::Try(address) => return Ok(address.to_owned()),
-                Next::WaitUntil(when) => when.saturating_sub(now),
-                Next::Nobody => return Err(Failure::invalid("no orchestrator address is known")),
-            };
-            self.0.env.clock.sleep(wait).await;
-        }
-    }
-
-    /// Connects and verifies that the callee is an orchestrator. All of its addresses are verified concurrently,
-    /// because another node may answer at an old one.
-    #[env::boxed]
-    async fn introduce(&self, address: &str) -> Result<(Peer, Orchestrator), Failure> {
-        first_of(addresses::each(address).map(|single| self.introduce_at(single))).await
-    }
-
-    /// Dials a single address, verifies the keyset that the node sends, and checks that this keyset lists the node as
-    /// an orchestrator. The keyset and the address are then remembered.
-    async fn introduce_at(&self, address: &str) -> Result<(Peer, Orchestrator), Failure> {
-        let peer = self.0.endpoint.dial(address, None, self.0.pace, DIAL_TIMEOUT).await?;
-        // The dialer's TLS handshake succeeds even if the callee then refuses it, so only a reply proves the
-        // connection.
-        let welcome = peer.call(Hello { agent: AGENT.into() }, DIAL_TIMEOUT).await?;
-        let Some(keyset) = welcome.keyset else { return Err(why_idle(&peer, address).await) };
-        let keyset = self.verify_keyset(keyset)?;
-        let orchestrator = keyset.orchestrators.iter().find(|orchestrator| orchestrator.key == *peer.key());
-        let orchestrator = orchestrator.cloned().ok_or_else(|| {
-            Failure::retry(format!("the node at {address} is not an orchestrator of this cluster and is ignored"))
-        })?;
-        self.update_addresses(|book| {
-            book.note_keyset(&keyset.orchestrators);
-            book.note_proof(peer.key(), address);
-        });
-        Ok((peer, Orchestrator { address: address.to_owned(), ..orchestrator }))
-    }
-
-    /// Verifies that an orchestrator is at `address`, and remembers the address.
-    #[env::boxed]
-    pub async fn find(&self, address: &str) -> Result<Orchestrator, Failure> {
-        self.0.endpoint.extend_to(&[address.to_owned()])?;
-        let (peer, orchestrator) = self.0.endpoint.despite_slow_dns(address, || self.introduce(address)).await?;
-        peer.close();
-        Ok(orchestrator)
-    }
-
-    /// Adds the traffic of the abandoned connection to the totals.
-    fn settle(&self) {
-        let mut accounts = lock(&self.0.report);
-        if let Some(peer) = accounts.open.take() {
-            let stats = peer.connection().stats();
-            accounts.report.bytes_sent += stats.udp_tx.bytes;
-            accounts.report.bytes_received += stats.udp_rx.bytes;
-            accounts.report.connected = None;
-        }
-    }
-
-    /// Records a new connection in the link's report. Every connection after the first counts as a failover.
-    fn note(&self, connected: &Connected, orchestrator: Orchestrator) {
-        let mut accounts = lock(&self.0.report);
-        accounts.open = Some(connected.peer.clone());
-        accounts.report.connected = Some(orchestrator);
-        if accounts.ever {
-            probe::sometimes("a client fails over");
-            accounts.report.failovers += 1;
-            accounts.report.failover_done = Some(self.0.env.clock.monotonic());
-        }
-        accounts.ever = true;
-    }
 }
 
 async fn ask_peer(peer: Peer, request: &Request, timeout: Duration) -> Answer {
     peer.ask(request.clone(), timeout).await?
-}
-
-/// Explains why a node has no keyset.
-async fn why_idle(peer: &Peer, address: &str) -> Failure {
-    let seen = peer.call(Inspect {}, DIAL_TIMEOUT).await;
-    let is_unfit = seen.is_ok_and(|seen| seen.readiness == Readiness::Unfit);
-    Failure::retry(if is_unfit {
-        format!(
-            "the node at {address} is running, but cannot join the cluster with its current data directory: see \
-                 its log"
-        )
-    } else {
-        format!("the node at {address} does not belong to a cluster yet")
-    })
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {

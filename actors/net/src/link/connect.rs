@@ -1,0 +1,148 @@
+//! Chooses an orchestrator, connects to it, and abandons it after a failure.
+//!
+//! Invariant: a connection is used only after a verified keyset has listed the node at its other end.
+
+use control::network::{addresses, failover::Next};
+use probe::Point;
+use protocol::{
+    failure::Failure,
+    record::Orchestrator,
+    wire::{Hello, Inspect, Readiness},
+};
+
+use super::{DIAL_TIMEOUT, Link, LinkReport, lock};
+use crate::{AGENT, Peer, endpoint::first_of};
+
+#[derive(Clone)]
+pub(super) struct Connected {
+    /// Its entry in `candidates`.
+    pub(super) address: String,
+    pub(super) peer: Peer,
+}
+
+impl Link {
+    /// The open connection, or a new one.
+    #[env::boxed]
+    pub(super) async fn connected(&self) -> Result<Connected, Failure> {
+        let mut current = self.0.current.lock().await;
+        if let Some(connected) = current.as_ref() {
+            if connected.peer.is_open() && !probe::buggify(Point::LinkLeaves) {
+                return Ok(connected.clone());
+            }
+            self.failed(&connected.address);
+            *current = None;
+        }
+        self.settle();
+        let address = self.next_address().await?;
+        match Box::pin(self.introduce_any(&address)).await {
+            Ok((address, peer, orchestrator)) => {
+                Box::pin(self.try_given_addresses()).await;
+                // The keyset that it sent may have changed its entry in `candidates`.
+                let lists_peer = |known: &&String| addresses::each(known).any(|one| one == peer.address());
+                let address = lock(&self.0.trust).addresses.iter().find(lists_peer).cloned().unwrap_or(address);
+                lock(&self.0.candidates).worked(&address);
+                let connected = Connected { address, peer };
+                *current = Some(connected.clone());
+                self.note(&connected, orchestrator);
+                self.record_route(connected.peer.route());
+                Ok(connected)
+            }
+            Err(failure) => {
+                self.failed(&address);
+                Box::pin(self.record_problem(&address, &failure)).await;
+                Err(failure)
+            }
+        }
+    }
+
+    /// Makes the next call use another orchestrator, unless a failover has happened since the report `since`.
+    #[env::boxed]
+    pub async fn fail_over(&self, since: &LinkReport) {
+        if self.report().failovers == since.failovers {
+            let connected = self.0.current.lock().await.clone();
+            if let Some(connected) = connected {
+                self.leave(connected).await;
+            }
+        }
+    }
+
+    /// Gives up a connection, unless someone else already has.
+    #[env::boxed]
+    pub(super) async fn leave(&self, from: Connected) {
+        let mut current = self.0.current.lock().await;
+        if current.as_ref().is_some_and(|now| now.peer.connection().stable_id() == from.peer.connection().stable_id()) {
+            self.failed(&from.address);
+            *current = None;
+            self.settle();
+            from.peer.close();
+        }
+    }
+
+    fn failed(&self, address: &str) {
+        let jitter = u64::from_le_bytes(self.0.env.rng.array());
+        lock(&self.0.candidates).failed(address, self.0.env.clock.monotonic(), jitter);
+    }
+
+    /// Chooses the orchestrator to dial next, and waits if all are in backoff. Fails if no address is known.
+    async fn next_address(&self) -> Result<String, Failure> {
+        loop {
+            let now = self.0.env.clock.monotonic();
+            let wait = match lock(&self.0.candidates).next(now) {
+                Next::Try(address) => return Ok(address.to_owned()),
+                Next::WaitUntil(when) => when.saturating_sub(now),
+                Next::Nobody => return Err(Failure::invalid("no orchestrator address is known")),
+            };
+            self.0.env.clock.sleep(wait).await;
+        }
+    }
+
+    /// Connects and verifies that the callee is an orchestrator. All of its addresses are verified concurrently,
+    /// because another node may answer at an old one.
+    #[env::boxed]
+    pub(super) async fn introduce(&self, address: &str) -> Result<(Peer, Orchestrator), Failure> {
+        first_of(addresses::each(address).map(|single| self.introduce_at(single))).await
+    }
+
+    /// Dials a single address, verifies the keyset that the node sends, and checks that this keyset lists the node as
+    /// an orchestrator. The keyset and the address are then remembered.
+    async fn introduce_at(&self, address: &str) -> Result<(Peer, Orchestrator), Failure> {
+        let peer = self.0.endpoint.dial(address, None, self.0.pace, DIAL_TIMEOUT).await?;
+        // The dialer's TLS handshake succeeds even if the callee then refuses it, so only a reply proves the
+        // connection.
+        let welcome = peer.call(Hello { agent: AGENT.into() }, DIAL_TIMEOUT).await?;
+        let Some(keyset) = welcome.keyset else { return Err(why_idle(&peer, address).await) };
+        let keyset = self.verify_keyset(keyset)?;
+        let orchestrator = keyset.orchestrators.iter().find(|orchestrator| orchestrator.key == *peer.key());
+        let orchestrator = orchestrator.cloned().ok_or_else(|| {
+            Failure::retry(format!("the node at {address} is not an orchestrator of this cluster and is ignored"))
+        })?;
+        self.update_addresses(|book| {
+            book.note_keyset(&keyset.orchestrators);
+            book.note_proof(peer.key(), address);
+        });
+        Ok((peer, Orchestrator { address: address.to_owned(), ..orchestrator }))
+    }
+
+    /// Verifies that an orchestrator is at `address`, and remembers the address.
+    #[env::boxed]
+    pub async fn find(&self, address: &str) -> Result<Orchestrator, Failure> {
+        self.0.endpoint.extend_to(&[address.to_owned()])?;
+        let (peer, orchestrator) = self.0.endpoint.despite_slow_dns(address, || self.introduce(address)).await?;
+        peer.close();
+        Ok(orchestrator)
+    }
+}
+
+/// Explains why a node has no keyset.
+async fn why_idle(peer: &Peer, address: &str) -> Failure {
+    let seen = peer.call(Inspect {}, DIAL_TIMEOUT).await;
+    let is_unfit = seen.is_ok_and(|seen| seen.readiness == Readiness::Unfit);
+    Failure::retry(if is_unfit {
+        format!(
+            "the node at {address} is running, but cannot join the cluster with its current data directory: see \
+                 its log"
+        )
+    } else {
+        format!("the node at {address} does not belong to a cluster yet")
+    })
+}

@@ -1,0 +1,73 @@
+//! Counts a link's failovers and traffic, across all the connections that it has had.
+
+use std::time::Duration;
+
+use protocol::record::Orchestrator;
+
+use super::{Connected, Link, lock};
+use crate::Peer;
+
+/// A link's state and statistics.
+#[derive(Debug, Clone, Default)]
+pub struct LinkReport {
+    /// The orchestrator in use.
+    pub connected: Option<Orchestrator>,
+    /// The number of connections made after the first.
+    pub failovers: u64,
+    /// The monotonic time at which the last failover finished.
+    pub failover_done: Option<Duration>,
+    /// Bytes sent to orchestrators in all, on the wire.
+    pub bytes_sent: u64,
+    /// Bytes received from orchestrators in all, on the wire.
+    pub bytes_received: u64,
+}
+
+#[derive(Default)]
+pub(super) struct Accounts {
+    pub(super) report: LinkReport,
+    pub(super) open: Option<Peer>,
+    pub(super) ever: bool,
+}
+
+impl Link {
+    /// The link's state and statistics.
+    pub fn report(&self) -> LinkReport {
+        let accounts = lock(&self.0.report);
+        let mut report = accounts.report.clone();
+        if let Some(peer) = &accounts.open {
+            let stats = peer.connection().stats();
+            report.bytes_sent += stats.udp_tx.bytes;
+            report.bytes_received += stats.udp_rx.bytes;
+        }
+        report
+    }
+
+    /// The connection in use, for a call whose failure should not cause a failover.
+    pub fn peer(&self) -> Option<Peer> {
+        lock(&self.0.report).open.clone()
+    }
+
+    /// Adds the traffic of the abandoned connection to the totals.
+    pub(super) fn settle(&self) {
+        let mut accounts = lock(&self.0.report);
+        if let Some(peer) = accounts.open.take() {
+            let stats = peer.connection().stats();
+            accounts.report.bytes_sent += stats.udp_tx.bytes;
+            accounts.report.bytes_received += stats.udp_rx.bytes;
+            accounts.report.connected = None;
+        }
+    }
+
+    /// Records a new connection in the link's report. Every connection after the first counts as a failover.
+    pub(super) fn note(&self, connected: &Connected, orchestrator: Orchestrator) {
+        let mut accounts = lock(&self.0.report);
+        accounts.open = Some(connected.peer.clone());
+        accounts.report.connected = Some(orchestrator);
+        if accounts.ever {
+            probe::sometimes("a client fails over");
+            accounts.report.failovers += 1;
+            accounts.report.failover_done = Some(self.0.env.clock.monotonic());
+        }
+        accounts.ever = true;
+    }
+}
