@@ -30,7 +30,7 @@ use repo::{Context, Kind, Outcome, RepoError, Rules, Snapshot};
 use super::{Backup, sources};
 use crate::{
     BackupRequest, Client, Configuration, policy,
-    read::list_snapshots,
+    read::ledger::list_snapshots,
     state::{
         self,
         formats::{ChosenSeries, SeriesChoices},

@@ -90,7 +90,7 @@ impl Reader for Guest {
     }
 
     async fn segments(&self, snapshot: &SnapshotRecord) -> Result<Segments, RepoError> {
-        super::segments(&self.link, &self.context.clock, snapshot).await
+        super::ledger::segments(&self.link, &self.context.clock, snapshot).await
     }
 
     async fn close(self: Box<Self>) -> Result<(), Failure> {

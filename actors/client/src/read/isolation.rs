@@ -2,10 +2,11 @@
 //!
 //! The orchestrator cannot know that, so the machine remembers the snapshots that it has committed last.
 
+use control::snapshots::{Obstacle, Unlisted};
 use protocol::{failure::Failure, format::commit::CommitFacts, ids::RepositoryId, replicated::SnapshotRecord};
 use repo::Outcome;
 
-use super::list_forgotten;
+use super::ledger::list_forgotten;
 use crate::{Client, state};
 
 /// The series whose newest snapshots are remembered. The file is written at each backup, so it must stay small.
@@ -17,6 +18,12 @@ pub(super) fn nothing_listed() -> Failure {
         "the orchestrator that answered has no quorum and knows no snapshot of this machine, although some may exist: \
          start the other orchestrators, or use `nuthatch restore --from-storage` to read backups without them",
     )
+}
+
+/// Describes the snapshots that an isolated orchestrator is known to lack.
+pub(super) fn not_replicated(isolation: Option<&[SnapshotRecord]>) -> Vec<Unlisted> {
+    let records = isolation.unwrap_or_default().iter().cloned();
+    records.map(|record| Unlisted::of(record, Obstacle::NotReplicated)).collect()
 }
 
 impl Client {

@@ -147,7 +147,7 @@ impl Reader for LocalReader {
     }
 
     fn unlisted(&self) -> Vec<Unlisted> {
-        super::not_replicated(self.agent.known().isolation.as_deref())
+        super::isolation::not_replicated(self.agent.known().isolation.as_deref())
     }
 
     fn is_isolated(&self) -> bool {

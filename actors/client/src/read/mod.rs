@@ -3,11 +3,13 @@
 //! Invariant: all readers run the same jobs, so a snapshot that restores with orchestrators also restores without.
 
 pub(super) mod copies;
+mod enrolled;
 mod former;
 pub(super) mod from_storage;
 pub(super) mod guest;
 mod isolation;
 pub(super) mod kit_reader;
+pub(super) mod ledger;
 pub(super) mod local;
 mod restore;
 pub(super) mod running;
@@ -15,21 +17,14 @@ pub(super) mod shares;
 
 use std::sync::Arc;
 
-use actors_net::Link;
-use control::{
-    damage::Rescue,
-    policy::Layers,
-    snapshots::{Obstacle, Unlisted},
-};
-use env::Clock;
+use control::{damage::Rescue, policy::Layers, snapshots::Unlisted};
 use protocol::{
     failure::Failure,
     format::tree::Entry,
-    ids::{ClientId, RepositoryId},
+    ids::RepositoryId,
     names::ObjectKey,
     path::{Path, PathBuf},
     replicated::{ClientAttest, Clones, Forgotten, SnapshotRecord},
-    wire,
 };
 use repo::{
     CancellationToken, Change, Context, DiffJob, DiffSummary, ListJob, Progress, ReadData, RepoError, RestoreOptions,
@@ -38,7 +33,7 @@ use repo::{
 
 pub(crate) use self::restore::PreparedRestore;
 use self::running::RestorePublisher;
-use super::{Client, JobLimits, damage, identity::clone_detection::Memory};
+use super::JobLimits;
 
 /// The number of times that a verification starts again because a prune has overtaken it.
 const VERIFY_REPEATS_MAX: u32 = 2;
@@ -345,168 +340,6 @@ async fn report_found<R: Reader + ?Sized>(reader: &R, snapshot: &SnapshotRecord,
     if !found.is_empty() {
         reader.report(snapshot.repository, &found, &CancellationToken::new()).await;
     }
-}
-
-/// Reads through orchestrators, which list snapshots and segments and issue tickets.
-#[env::boxed]
-impl Reader for Client {
-    fn policy(&self) -> Option<Layers> {
-        self.followed().map(|followed| followed.layers.clone())
-    }
-
-    async fn snapshots(&self) -> Result<Vec<SnapshotRecord>, Failure> {
-        let mut snapshots = list_snapshots(&self.link).await?;
-        let is_isolated = self.link.is_listing_isolated();
-        if is_isolated && snapshots.is_empty() {
-            return Err(isolation::nothing_listed());
-        }
-        let unreplicated = if is_isolated { Some(Box::pin(self.unreplicated(&snapshots)).await?) } else { None };
-        self.isolation.write(|isolation| *isolation = unreplicated);
-
-        if self.enrollment.former.is_some() {
-            // Of a former identity's snapshots, keep only those that this machine made.
-            let memory = Memory::load(&self.env);
-            snapshots.retain(|snapshot| snapshot.client == self.enrollment.client || memory.made(snapshot));
-            former::keep_decryptable(&mut snapshots, &self.enrollment.client, &self.profile.former_identities());
-        }
-        self.locations.keep_copied(&mut snapshots).await?;
-        Ok(snapshots)
-    }
-
-    fn restore_publisher(&self) -> Option<RestorePublisher> {
-        Some(RestorePublisher::new(self.env.clone(), self.link.clone(), self.enrollment.client))
-    }
-
-    fn unlisted(&self) -> Vec<Unlisted> {
-        let mut unlisted = self.locations.uncopied();
-        unlisted.extend(not_replicated(self.isolation.read().as_deref()));
-        unlisted
-    }
-
-    fn is_isolated(&self) -> bool {
-        self.isolation.read().is_some() || self.link.is_listing_isolated()
-    }
-
-    async fn reading(&mut self, snapshot: &SnapshotRecord) -> Result<Context, RepoError> {
-        self.read_context(snapshot, true).await
-    }
-
-    /// The segments in the client's current view.
-    async fn segments(&self, snapshot: &SnapshotRecord) -> Result<Segments, RepoError> {
-        self.locations.segments(snapshot, true).await
-    }
-
-    async fn context_to_verify(&mut self, snapshot: &SnapshotRecord) -> Result<Context, RepoError> {
-        self.read_context(snapshot, false).await
-    }
-
-    async fn segments_to_verify(&self, snapshot: &SnapshotRecord) -> Result<Segments, RepoError> {
-        self.locations.segments(snapshot, false).await
-    }
-
-    fn damaged(&self, repository: RepositoryId) -> Vec<ObjectKey> {
-        damage::avoided_packs(&self.env, repository).collect()
-    }
-
-    async fn report(&self, repository: RepositoryId, found: &[ObjectKey], cancel: &CancellationToken) {
-        if self.is_isolated() {
-            // Only a quorum confirms damage. The findings are saved, and a later job reports them.
-            if self.locations.has_read_primary() {
-                self.report_damage(repository, found, damage::BRIEF_TIMEOUT).await;
-            }
-        } else if self.locations.has_read_primary() {
-            self.report_damage_until_cancelled(repository, found, cancel).await;
-        } else if self.locations.reads_copy() {
-            self.report_damage_in_copy(repository, found, cancel).await;
-        }
-    }
-
-    fn rescue(&self) -> Rescue {
-        self.locations.known_rescue()
-    }
-
-    async fn close(self: Box<Self>) -> Result<(), Failure> {
-        Client::close(*self).await
-    }
-
-    async fn detect_clones(&self, host: &str) -> Clones {
-        // A presence is a log entry, which would wait for a quorum.
-        if self.is_isolated() { Clones::default() } else { self.record_presence(host).await }
-    }
-
-    fn made(&self, snapshot: &SnapshotRecord) -> bool {
-        Memory::load(&self.env).made(snapshot)
-    }
-
-    fn is_shared(&self) -> bool {
-        Client::is_shared(self)
-    }
-
-    async fn forgotten(&mut self) -> Result<Vec<(SnapshotRecord, Option<Forgotten>)>, Failure> {
-        let forgotten = list_forgotten(&self.link, self.enrollment.client).await?;
-        self.locations.reveal_purged(forgotten).await
-    }
-
-    async fn forgotten_matching(
-        &mut self,
-        prefix: &str,
-    ) -> Result<Vec<(SnapshotRecord, Option<Forgotten>)>, RepoError> {
-        let matching = list_forgotten_matching(&self.link, self.enrollment.client, prefix).await;
-        Ok(self.locations.reveal_purged(matching).await?)
-    }
-
-    async fn copies(&mut self) -> Vec<protocol::record::Location> {
-        let Ok(configuration) = self.configure_for(crate::Need::Storage).await else { return Vec::new() };
-        self.locations.other_copies(&configuration)
-    }
-
-    async fn attests(&self) -> Vec<ClientAttest> {
-        // An outdated orchestrator cannot answer, and the listing is useful without attestations.
-        actors_net::listings::attests(&self.link, false).await.unwrap_or_default()
-    }
-}
-
-/// Describes the snapshots that an isolated orchestrator is known to lack.
-fn not_replicated(isolation: Option<&[SnapshotRecord]>) -> Vec<Unlisted> {
-    let records = isolation.unwrap_or_default().iter().cloned();
-    records.map(|record| Unlisted::of(record, Obstacle::NotReplicated)).collect()
-}
-
-/// Asks the orchestrators for the snapshots that the caller may read, oldest first.
-#[env::boxed]
-pub(crate) async fn list_snapshots(link: &Link) -> Result<Vec<SnapshotRecord>, Failure> {
-    let page = |last: Option<&SnapshotRecord>| wire::ListSnapshots { client: None, after: last.map(|last| last.id) };
-    link.list(page).await
-}
-
-/// Asks the orchestrators for a client's forgotten snapshots, oldest first.
-async fn list_forgotten(link: &Link, client: ClientId) -> Result<Vec<(SnapshotRecord, Option<Forgotten>)>, Failure> {
-    let all = actors_net::listings::review(link, client, None).await?.snapshots.items;
-    Ok(all.into_iter().filter_map(|it| Some((it.record, Some(*it.disposition?.forgotten()?)))).collect())
-}
-
-/// A client's forgotten snapshots whose ids begin with `prefix`. Filtering early saves a request for each other purged
-/// snapshot if a copy is read.
-async fn list_forgotten_matching(
-    link: &Link,
-    client: ClientId,
-    prefix: &str,
-) -> Vec<(SnapshotRecord, Option<Forgotten>)> {
-    // An outdated orchestrator cannot answer, and has forgotten nothing.
-    let mut forgotten = list_forgotten(link, client).await.unwrap_or_default();
-    forgotten.retain(|(snapshot, _)| snapshot.id.to_string().starts_with(prefix));
-    forgotten
-}
-
-/// Asks the orchestrators for a snapshot's index segments.
-pub(super) async fn segments(
-    link: &Link,
-    clock: &Arc<dyn Clock>,
-    snapshot: &SnapshotRecord,
-) -> Result<Segments, RepoError> {
-    let view = link.call(wire::GetView { repository: snapshot.repository }).await?;
-    let fallback_index = damage::FallbackIndex::new(link.clone(), clock.clone(), snapshot, &view);
-    Ok(Segments::of_view(&view).reading(Arc::new(fallback_index)))
 }
 
 /// Builds a snapshot's ledger record. The client's timestamp replaces the unknown commit time.

@@ -237,7 +237,7 @@ impl Locations {
             return Ok(with_copies(std::slice::from_ref(copy), Segments::default()));
         }
         let copies = if falls_back { self.known_copies(snapshot.repository) } else { Vec::new() };
-        let of_primary = super::segments(&self.link, &self.env.clock, snapshot);
+        let of_primary = super::ledger::segments(&self.link, &self.env.clock, snapshot);
         if copies.is_empty() {
             return of_primary.await;
         }

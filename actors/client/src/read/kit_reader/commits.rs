@@ -10,7 +10,7 @@ use protocol::{
 use repo::{Context, Kind, RepoError};
 
 use super::KitReader;
-use crate::read::list_snapshots;
+use crate::read::ledger::list_snapshots;
 
 /// Commits that are read at the same time: they are small, and a client has thousands.
 const IN_FLIGHT: usize = 16;

@@ -197,7 +197,7 @@ impl KitReader {
 impl Reader for KitReader {
     async fn snapshots(&self) -> Result<Vec<SnapshotRecord>, Failure> {
         self.admit().await?;
-        let mut snapshots = super::list_snapshots(&self.link).await?;
+        let mut snapshots = super::ledger::list_snapshots(&self.link).await?;
         former::keep_decryptable(&mut snapshots, &self.certificate.client, &self.ring.former());
         snapshots.retain(|snapshot| self.decrypts_until.is_none_or(|until| snapshot.commit.lease < until));
         self.locations.keep_copied(&mut snapshots).await?;
@@ -230,7 +230,7 @@ impl Reader for KitReader {
     }
 
     async fn forgotten(&mut self) -> Result<Vec<(SnapshotRecord, Option<Forgotten>)>, Failure> {
-        let forgotten = super::list_forgotten(&self.link, self.certificate.client).await?;
+        let forgotten = super::ledger::list_forgotten(&self.link, self.certificate.client).await?;
         self.locations.reveal_purged(forgotten).await
     }
 
@@ -238,7 +238,7 @@ impl Reader for KitReader {
         &mut self,
         prefix: &str,
     ) -> Result<Vec<(SnapshotRecord, Option<Forgotten>)>, RepoError> {
-        let matching = super::list_forgotten_matching(&self.link, self.certificate.client, prefix).await;
+        let matching = super::ledger::list_forgotten_matching(&self.link, self.certificate.client, prefix).await;
         Ok(self.locations.reveal_purged(matching).await?)
     }
 

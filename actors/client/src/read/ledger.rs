@@ -1,0 +1,55 @@
+//! Asks the orchestrators for the snapshots and index segments in the ledger. Every reader with a link shares this.
+
+use std::sync::Arc;
+
+use actors_net::Link;
+use env::Clock;
+use protocol::{
+    failure::Failure,
+    ids::ClientId,
+    replicated::{Forgotten, SnapshotRecord},
+    wire,
+};
+use repo::{RepoError, Segments};
+
+use crate::damage;
+
+/// Asks the orchestrators for the snapshots that the caller may read, oldest first.
+#[env::boxed]
+pub(crate) async fn list_snapshots(link: &Link) -> Result<Vec<SnapshotRecord>, Failure> {
+    let page = |last: Option<&SnapshotRecord>| wire::ListSnapshots { client: None, after: last.map(|last| last.id) };
+    link.list(page).await
+}
+
+/// Asks the orchestrators for a client's forgotten snapshots, oldest first.
+pub(super) async fn list_forgotten(
+    link: &Link,
+    client: ClientId,
+) -> Result<Vec<(SnapshotRecord, Option<Forgotten>)>, Failure> {
+    let all = actors_net::listings::review(link, client, None).await?.snapshots.items;
+    Ok(all.into_iter().filter_map(|it| Some((it.record, Some(*it.disposition?.forgotten()?)))).collect())
+}
+
+/// A client's forgotten snapshots whose ids begin with `prefix`. Filtering early saves a request for each other purged
+/// snapshot if a copy is read.
+pub(super) async fn list_forgotten_matching(
+    link: &Link,
+    client: ClientId,
+    prefix: &str,
+) -> Vec<(SnapshotRecord, Option<Forgotten>)> {
+    // An outdated orchestrator cannot answer, and has forgotten nothing.
+    let mut forgotten = list_forgotten(link, client).await.unwrap_or_default();
+    forgotten.retain(|(snapshot, _)| snapshot.id.to_string().starts_with(prefix));
+    forgotten
+}
+
+/// Asks the orchestrators for a snapshot's index segments.
+pub(super) async fn segments(
+    link: &Link,
+    clock: &Arc<dyn Clock>,
+    snapshot: &SnapshotRecord,
+) -> Result<Segments, RepoError> {
+    let view = link.call(wire::GetView { repository: snapshot.repository }).await?;
+    let fallback_index = damage::FallbackIndex::new(link.clone(), clock.clone(), snapshot, &view);
+    Ok(Segments::of_view(&view).reading(Arc::new(fallback_index)))
+}
