@@ -151,11 +151,11 @@ impl Actor for Root {
         Message::Restart(index): Message,
         state: &mut State,
     ) -> Result<(), ActorProcessingErr> {
-        let Some(running) = state.roles.get_mut(index) else { return Ok(()) };
-        match (running.role.start)(myself.get_cell()).await {
-            Ok(actor) => running.actor = Some(actor.get_id()),
+        let Some(supervised) = state.roles.get_mut(index) else { return Ok(()) };
+        match (supervised.role.start)(myself.get_cell()).await {
+            Ok(actor) => supervised.actor = Some(actor.get_id()),
             Err(failure) => {
-                tracing::error!(role = running.role.name, %failure, "cannot restart a role");
+                tracing::error!(role = supervised.role.name, %failure, "cannot restart a role");
                 state.restart_later(&myself, index)?;
             }
         }

@@ -105,7 +105,7 @@ pub(super) struct ConnectionSlot {
 
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
-        self.connections.with(|listing| listing.remove(&self.key, self.id));
+        self.connections.with(|table| table.remove(&self.key, self.id));
     }
 }
 
@@ -123,59 +123,59 @@ impl Connections {
         now: Duration,
     ) -> Option<ConnectionSlot> {
         let id = connection.stable_id();
-        let full = self.with(|listing| {
-            let full = listing.count >= limits::CONNECTIONS_MAX;
-            if !full {
-                listing.add(key, connection.clone());
+        let is_full = self.with(|table| {
+            let is_full = table.count >= limits::CONNECTIONS_MAX;
+            if !is_full {
+                table.add(key, connection.clone());
             }
-            full
+            is_full
         });
-        if full {
+        if is_full {
             connection.close(CLOSE_FULL, b"this orchestrator has reached its connection limit");
             return None;
         }
         let slot = ConnectionSlot { connections: self.clone(), key, id };
         // Rank it after registering it, so that a concurrent revocation finds it.
         let rank = ranks.rank(&key).unwrap_or(Rank::Unauthenticated);
-        self.with(|listing| listing.rank(&key, id, rank));
+        self.with(|table| table.rank(&key, id, rank));
         if rank == Rank::Unauthenticated {
-            self.with(|listing| listing.add_unauthenticated(key, connection, ranks, now));
+            self.with(|table| table.add_unauthenticated(key, connection, ranks, now));
         }
         connection.close_reason().is_none().then_some(slot)
     }
 
     /// Keys with an open connection, and the bytes each has sent over it.
     pub fn open(&self) -> Vec<(PublicKey, u64)> {
-        self.with(|listing| {
+        self.with(|table| {
             let each = |(key, entries): (&PublicKey, &Vec<Entry>)| -> Vec<(PublicKey, u64)> {
                 entries.iter().map(|entry| (*key, entry.connection.stats().udp_rx.bytes)).collect()
             };
-            listing.by_key.iter().flat_map(each).collect()
+            table.by_key.iter().flat_map(each).collect()
         })
     }
 
     /// The bytes that a key has sent over its open connections.
     pub fn bytes_from(&self, key: &PublicKey) -> u64 {
-        self.with(|listing| {
-            listing.by_key.get(key).into_iter().flatten().map(|entry| entry.connection.stats().udp_rx.bytes).sum()
+        self.with(|table| {
+            table.by_key.get(key).into_iter().flatten().map(|entry| entry.connection.stats().udp_rx.bytes).sum()
         })
     }
 
     /// The remote address of a key's newest open connection.
     pub fn from(&self, key: &PublicKey) -> Option<SocketAddr> {
-        self.with(|listing| {
-            let newest = listing.by_key.get(key)?.iter().rfind(|entry| entry.connection.close_reason().is_none());
+        self.with(|table| {
+            let newest = table.by_key.get(key)?.iter().rfind(|entry| entry.connection.close_reason().is_none());
             newest.map(|entry| crate::canonical(entry.connection.remote_address()))
         })
     }
 
     /// Ranks every key again, closing unauthorized connections and updating the limits of the others.
     pub fn review(&self, ranks: &dyn Ranks) {
-        let keys: Vec<PublicKey> = self.with(|listing| listing.by_key.keys().copied().collect());
+        let keys: Vec<PublicKey> = self.with(|table| table.by_key.keys().copied().collect());
         for key in keys {
             let Some(rank) = ranks.rank(&key) else { continue };
-            self.with(|listing| {
-                for entry in listing.by_key.get_mut(&key).into_iter().flatten() {
+            self.with(|table| {
+                for entry in table.by_key.get_mut(&key).into_iter().flatten() {
                     entry.take(rank);
                 }
             });
@@ -186,7 +186,9 @@ impl Connections {
 impl Listing {
     fn add(&mut self, key: PublicKey, connection: Connection) {
         let entries = self.by_key.entry(key).or_default();
-        if let Some(oldest) = entries.first().filter(|_| entries.len() >= limits::CONNECTIONS_PER_KEY_MAX) {
+        if entries.len() >= limits::CONNECTIONS_PER_KEY_MAX
+            && let Some(oldest) = entries.first()
+        {
             oldest.connection.close(CLOSE_FULL, b"too many newer connections use the same key");
         }
         entries.push(Entry { connection, rank: Rank::Unauthenticated });
@@ -206,13 +208,14 @@ impl Listing {
             // Free the slots of callers that have enrolled since.
             self.unauthenticated.retain(|(key, _)| matches!(ranks.rank(key), Some(Rank::Unauthenticated) | None));
         }
-        let own = (key, connection.stable_id());
+        let newcomer = (key, connection.stable_id());
         let from = connection.remote_address().ip();
-        let leaves = match self.unauthenticated.take(own, from, now) {
+        let evicted = match self.unauthenticated.take(newcomer, from, now) {
             Some(slot) => slot.evicted,
-            None => Some(own),
+            // No slot can be freed for it, so the new connection itself is closed.
+            None => Some(newcomer),
         };
-        let Some((key, id)) = leaves else { return };
+        let Some((key, id)) = evicted else { return };
         let entries = self.by_key.get(&key).into_iter().flatten();
         for entry in entries.filter(|entry| entry.connection.stable_id() == id) {
             entry.connection.close(CLOSE_FULL, b"too many unauthenticated connections: try again");
@@ -228,7 +231,7 @@ impl Listing {
                 self.by_key.remove(key);
             }
         }
-        self.unauthenticated.retain(|(_, stranger)| *stranger != id);
+        self.unauthenticated.retain(|(_, other_id)| *other_id != id);
     }
 }
 

@@ -84,10 +84,10 @@ pub struct Endpoint {
 impl Endpoint {
     /// Binds `listen`. With `accepts`, others can dial it.
     pub fn bind(env: &Env, identity: &Identity, listen: SocketAddr, accepts: bool) -> Result<Self, Failure> {
-        let refuse = |error: std::io::Error| {
+        let to_failure = |error: std::io::Error| {
             Failure::internal(format!("cannot listen on {listen}: {error}; is another program using that port?"))
         };
-        Self::new(env, identity, env.net.bind(listen).map_err(refuse)?, accepts, None)
+        Self::new(env, identity, env.net.bind(listen).map_err(to_failure)?, accepts, None)
     }
 
     /// Accepts connections that arrive in tunnels. It has no UDP socket, so it can send to nobody else.
@@ -111,9 +111,9 @@ impl Endpoint {
         config.rng_seed(Some(env.rng.array()));
 
         let server = if accepts { Some(server_config(&credentials, tunnels.is_none())?) } else { None };
-        let refuse = |error| Failure::internal(format!("cannot start a QUIC endpoint: {error}"));
+        let to_failure = |error| Failure::internal(format!("cannot start a QUIC endpoint: {error}"));
         let quinn =
-            quinn::Endpoint::new_with_abstract_socket(config, server, socket, env.net.runtime()).map_err(refuse)?;
+            quinn::Endpoint::new_with_abstract_socket(config, server, socket, env.net.runtime()).map_err(to_failure)?;
         Ok(Self {
             quinn,
             credentials,
@@ -175,38 +175,38 @@ impl Endpoint {
     }
 
     /// Dials `host:port`, or several of them with commas between, at the same time
-    /// (`control::network::addresses`). `expected` pins the callee's key.
+    /// (`control::network::addresses`). `pinned_key` pins the callee's key.
     #[env::boxed]
     pub async fn dial(
         &self,
         address: &str,
-        expected: Option<PublicKey>,
+        pinned_key: Option<PublicKey>,
         pace: Pace,
         timeout: Duration,
     ) -> Result<Peer, Failure> {
-        let dials = addresses::each(address).map(|single| self.dial_routes(single, expected, pace, timeout));
+        let dials = addresses::each(address).map(|single| self.dial_routes(single, pinned_key, pace, timeout));
         let peer = first_of(dials).await?;
         if self.is_persons && !peer.route().is_tunnel { self.follow(peer, pace, timeout).await } else { Ok(peer) }
     }
 
     /// Reconnects to the peer's address for administrative commands, if it has a separate one.
     async fn follow(&self, peer: Peer, pace: Pace, timeout: Duration) -> Result<Peer, Failure> {
-        let mut to: SocketAddr = match peer.call(wire::GetReferral {}, timeout).await {
-            Ok(Some(to)) => to
+        let mut referral: SocketAddr = match peer.call(wire::GetReferral {}, timeout).await {
+            Ok(Some(referral)) => referral
                 .parse()
                 .map_err(|_| Failure::retry("an orchestrator sent an invalid address for administrative commands"))?,
             // An older program has one address.
             Ok(None) | Err(Failure { code: Code::Invalid, .. }) => return Ok(peer),
             Err(failure) => return Err(failure),
         };
-        if to.ip().is_unspecified() {
-            to.set_ip(peer.connection().remote_address().ip().to_canonical());
+        if referral.ip().is_unspecified() {
+            referral.set_ip(peer.connection().remote_address().ip().to_canonical());
         }
         peer.close();
-        let dialed = tokio::time::timeout(timeout, self.dial_one(to, Some(*peer.key()), pace)).await;
+        let dialed = tokio::time::timeout(timeout, self.dial_one(referral, Some(*peer.key()), pace)).await;
         let connection = dialed.unwrap_or_else(|_| Err("no answer on this UDP port".into())).map_err(|reason| {
             Failure::retry(format!(
-                "cannot reach {to}, where {} accepts administrative commands: {reason}",
+                "cannot reach {referral}, where {} accepts administrative commands: {reason}",
                 peer.address()
             ))
         })?;
@@ -217,7 +217,7 @@ impl Endpoint {
     pub(super) async fn dial_single(
         &self,
         address: &str,
-        expected: Option<PublicKey>,
+        pinned_key: Option<PublicKey>,
         pace: Pace,
         timeout: Duration,
     ) -> Result<Peer, Failure> {
@@ -233,7 +233,7 @@ impl Endpoint {
                 if position > 0 {
                     self.env.clock.sleep(ADDRESS_HEAD_START * position).await;
                 }
-                (position, self.dial_one(candidate, expected, pace).await)
+                (position, self.dial_one(candidate, pinned_key, pace).await)
             });
             let mut attempts: FuturesUnordered<_> = attempts.collect();
             if attempts.is_empty() {
@@ -255,10 +255,10 @@ impl Endpoint {
     pub(super) async fn dial_one(
         &self,
         address: SocketAddr,
-        expected: Option<PublicKey>,
+        pinned_key: Option<PublicKey>,
         pace: Pace,
     ) -> Result<Connection, String> {
-        let crypto = self.credentials.client(expected).map_err(|failure| failure.message)?;
+        let crypto = self.credentials.client(pinned_key).map_err(|failure| failure.message)?;
         let mut config = ClientConfig::new(Arc::new(crypto));
         config.transport_config(pace.transport(0, limits::WINDOW_BYTES_MAX));
         let connecting =

@@ -52,14 +52,14 @@ impl Endpoint {
     pub(super) async fn dial_routes(
         &self,
         address: &str,
-        expected: Option<PublicKey>,
+        pinned_key: Option<PublicKey>,
         pace: Pace,
         timeout: Duration,
     ) -> Result<Peer, Failure> {
         // Only an endpoint that accepts no connections uses tunnels.
-        let dialer = self.env.net.tunnels().filter(|_| !self.accepts);
+        let dialer = if self.accepts { None } else { self.env.net.tunnels() };
         let (Some(dialer), Some(url)) = (dialer, TunnelUrl::parse(address)) else {
-            return self.dial_single(address, expected, pace, timeout).await;
+            return self.dial_single(address, pinned_key, pace, timeout).await;
         };
         let is_public = addresses::is_public(address);
         // An error is `None` if the route was not tried, or if its failure says nothing new.
@@ -67,7 +67,7 @@ impl Endpoint {
             if !url.is_direct() || !self.wait_for_turn(Route { is_tunnel: false, is_public }).await {
                 return Err(None);
             }
-            let dialed = self.dial_single(&url.authority, expected, pace, timeout).await;
+            let dialed = self.dial_single(&url.authority, pinned_key, pace, timeout).await;
             dialed.and_then(|peer| Peer::of(peer.connection().clone(), address)).map_err(Some)
         });
 
@@ -76,7 +76,7 @@ impl Endpoint {
                 if !self.wait_for_turn(Route { is_tunnel: true, is_public }).await {
                     return Err(TunnelError::Unreachable("it was not tried".into()));
                 }
-                self.dial_tunnel(dialer, &url, address, expected, pace, timeout).await
+                self.dial_tunnel(dialer, &url, address, pinned_key, pace, timeout).await
             };
             let timeout = if is_public { timeout + PUBLIC_TUNNEL_TIME } else { timeout };
             let dialed = tokio::time::timeout(timeout, dial).await;
@@ -111,6 +111,7 @@ impl Endpoint {
         let better_routes = 2 * u32::from(route.is_tunnel) + u32::from(route.is_public);
         if better_routes > 0 {
             self.env.clock.sleep(SHORT_HEAD_START * better_routes).await;
+            // A better route worked last time, so it gets its full head start.
             if LastRoute::load(&self.env).route() < route {
                 self.env.clock.sleep((HEAD_START - SHORT_HEAD_START) * better_routes).await;
             }
@@ -125,7 +126,7 @@ impl Endpoint {
         dialer: &dyn TunnelDialer,
         url: &TunnelUrl,
         address: &str,
-        expected: Option<PublicKey>,
+        pinned_key: Option<PublicKey>,
         pace: Pace,
         timeout: Duration,
     ) -> Result<Peer, TunnelError> {
@@ -136,7 +137,7 @@ impl Endpoint {
         inner.quinn =
             quinn::Endpoint::new_with_abstract_socket(Default::default(), None, socket, self.env.net.runtime())
                 .map_err(|error| TunnelError::Unreachable(error.to_string()))?;
-        let connection = inner.dial_one(tunnel::PEER, expected, pace).await.map_err(TunnelError::Unreachable)?;
+        let connection = inner.dial_one(tunnel::PEER, pinned_key, pace).await.map_err(TunnelError::Unreachable)?;
         let peer = Peer::of(connection, address).map_err(|failure| TunnelError::Unreachable(failure.message))?;
         if !self.is_persons {
             return Ok(peer);

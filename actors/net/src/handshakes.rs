@@ -79,13 +79,13 @@ impl Handshakes {
         now: Duration,
     ) -> Option<Handshake> {
         let from = crate::canonical(incoming.remote_address());
-        let crowded = self.slots().taken() >= self.validation_threshold;
-        if crowded && !incoming.remote_address_validated() {
+        let is_crowded = self.slots().taken() >= self.validation_threshold;
+        if is_crowded && !incoming.remote_address_validated() {
             // It fails only for addresses that were validated.
             let _ = incoming.retry();
             return None;
         }
-        if crowded
+        if is_crowded
             && is_peer(from)
             && let Ok(permit) = self.of_peers.clone().try_acquire_owned()
         {
@@ -99,17 +99,17 @@ impl Handshakes {
     }
 
     fn take(&self, from: SocketAddr, now: Duration) -> Option<HandshakeSlot> {
-        let (stay, lost) = oneshot::channel();
-        let number = self.slots().take(stay, from.ip(), now)?.number;
-        Some(HandshakeSlot { handshakes: self.clone(), number, lost })
+        let (keep_alive, evicted) = oneshot::channel();
+        let number = self.slots().take(keep_alive, from.ip(), now)?.number;
+        Some(HandshakeSlot { handshakes: self.clone(), number, lost: evicted })
     }
 }
 
 impl Handshake {
     /// Completes the handshake. Returns `None` on failure, timeout or eviction.
     pub(super) async fn done(mut self) -> Option<Connection> {
-        let shaken = tokio::time::timeout(TIMEOUT, self.incoming);
-        let lost = async {
+        let connecting = tokio::time::timeout(TIMEOUT, self.incoming);
+        let evicted = async {
             match &mut self.right {
                 // This resolves only when the sender is dropped.
                 Right::Shared(slot) => drop((&mut slot.lost).await),
@@ -117,8 +117,8 @@ impl Handshake {
             }
         };
         tokio::select! {
-            shaken = shaken => shaken.ok()?.ok(),
-            () = lost => None,
+            connecting = connecting => connecting.ok()?.ok(),
+            () = evicted => None,
         }
     }
 }

@@ -121,7 +121,7 @@ fn write_sample(lines: &mut String, name: &str, labels: &[(&str, &str)], value: 
     let _ = writeln!(lines, "nuthatch_{name}{labels} {value}");
 }
 
-/// The names under which `Calls` appear on the page.
+/// The names under which `CallRecorder` appear on the page.
 pub struct CallMetrics {
     /// The name and the description of the counter.
     pub counter: (&'static str, &'static str),

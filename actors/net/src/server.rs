@@ -1,4 +1,4 @@
-//! The server loop: accepts connections and hands each call to a `Service`.
+//! The server loop: accepts connections and hands each call to a `CallService`.
 //!
 //! Invariant: the caller's key comes from TLS and accompanies every message, so that the service can authorize each
 //! one. Calls are cancelled when their connection ends, and all connections end with `serve`.
@@ -75,14 +75,14 @@ pub trait Service: Ranks + Send + Sync + 'static {
 /// Accepts connections until the endpoint is closed.
 #[env::boxed]
 pub async fn serve(endpoint: Endpoint, service: Arc<dyn Service>, connections: Connections, handshakes: Handshakes) {
-    let open = Tasks::new();
+    let connection_tasks = Tasks::new();
     while let Some(incoming) = endpoint.accept().await {
         let is_peer = |address| service.is_peer(address);
         let Some(handshake) = handshakes.admit(incoming, is_peer, endpoint.now()) else { continue };
         let endpoint = endpoint.clone();
         let service = service.clone();
         let connections = connections.clone();
-        open.spawn(async move {
+        connection_tasks.spawn(async move {
             if let Some(connection) = handshake.done().await {
                 serve_connection(connection, service, connections, endpoint).await;
             }
@@ -91,14 +91,23 @@ pub async fn serve(endpoint: Endpoint, service: Arc<dyn Service>, connections: C
 }
 
 /// Accepts the calls and the gossip of one connection until it closes.
-async fn serve_connection(connection: Connection, service: Arc<dyn Service>, connections: Connections, on: Endpoint) {
+async fn serve_connection(
+    connection: Connection,
+    service: Arc<dyn Service>,
+    connections: Connections,
+    endpoint: Endpoint,
+) {
     let Some(key) = tls::peer_key(&connection) else {
         connection.close(CLOSE_DENIED, b"the certificate holds no Ed25519 key");
         return;
     };
-    let Some(_slot) = connections.add(key, &connection, &*service, on.now()) else { return };
-    let tunnels = on.tunnels.as_ref().filter(|_| matches!(service.rank(&key), Some(Rank::Client | Rank::Member)));
-    let _exemption = tunnels.map(|tunnels| tunnels.exempt(connection.remote_address()));
+    let Some(_slot) = connections.add(key, &connection, &*service, endpoint.now()) else { return };
+    let _exemption = match &endpoint.tunnels {
+        Some(tunnels) if matches!(service.rank(&key), Some(Rank::Client | Rank::Member)) => {
+            Some(tunnels.exempt(connection.remote_address()))
+        }
+        _ => None,
+    };
     let calls = Tasks::new();
     loop {
         tokio::select! {

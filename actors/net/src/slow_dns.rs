@@ -1,7 +1,7 @@
 //! Repeats a single dial whose timeout was used up by a slow name lookup.
 //!
 //! Dials have short timeouts for the sake of failover, and a name server that is out of reach costs five seconds or more.
-//! The host keeps the late answer, so a second dial succeeds. A `Link` retries anyway, and does not need this.
+//! The host keeps the late answer, so a second dial succeeds. A `ClusterLink` retries anyway, and does not need this.
 
 use std::time::Duration;
 

@@ -34,8 +34,8 @@ fn write_as<T: Serialize>(disk: &dyn Disk, name: &str, version: u8, value: &T) -
     bytes.push(version);
     bytes.extend_from_slice(&body);
     body.zeroize();
-    let sum = blake3::hash(&bytes);
-    bytes.extend_from_slice(sum.as_bytes());
+    let checksum = blake3::hash(&bytes);
+    bytes.extend_from_slice(checksum.as_bytes());
     disk.replace(name, &bytes).map_err(|error| failure("write", disk, &error))
 }
 
@@ -71,8 +71,8 @@ fn read_up_to<T>(
     };
     let damaged =
         || Failure::corrupt(format!("the file {name} in {} is damaged: restore it from a copy", disk.location()));
-    let (content, sum) = bytes.split_at_checked(bytes.len().wrapping_sub(SUM_LEN)).ok_or_else(damaged)?;
-    if blake3::hash(content).as_bytes() != sum {
+    let (content, checksum) = bytes.split_at_checked(bytes.len().wrapping_sub(SUM_LEN)).ok_or_else(damaged)?;
+    if blake3::hash(content).as_bytes() != checksum {
         return Err(damaged());
     }
     match content.split_first() {

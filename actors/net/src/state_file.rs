@@ -69,7 +69,7 @@ impl Lock {
 pub enum Locking {
     /// Each change takes this lock.
     PerChange(Lock),
-    /// The only writer holds this lock throughout its job.
+    /// The only writer holds this lock for as long as it runs.
     HeldByWriter(Lock),
     /// The value is replaced whole, and the last writer wins.
     Unlocked,

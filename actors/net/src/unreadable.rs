@@ -13,7 +13,7 @@ use protocol::{limits, names::ObjectKey};
 
 /// An object is given up after failing for this long while others are readable.
 pub const UNREAD_MIN: Duration = Duration::from_secs(120);
-/// Failures this far apart are treated as unrelated. Some jobs retry only once an hour.
+/// Failures this far apart are treated as unrelated. Some tasks retry only once an hour.
 const UNSEEN_MAX: Duration = Duration::from_secs(2 * 3600);
 
 /// Objects that could not be read when they were tried last. Clones share what they remember.
@@ -44,14 +44,14 @@ impl UnreadableObjects {
     /// Records a failed read.
     pub fn note(&self, key: &ObjectKey, now: Duration) -> Tried {
         let mut all = self.all();
-        all.retain(|_, tried| now.saturating_sub(tried.last) < UNSEEN_MAX);
-        let first = all.get(key).map_or(now, |tried| tried.first);
-        let tried = Tried { first, last: now };
+        all.retain(|_, failed_reads| now.saturating_sub(failed_reads.last) < UNSEEN_MAX);
+        let first = all.get(key).map_or(now, |failed_reads| failed_reads.first);
+        let failed_reads = Tried { first, last: now };
         // More failures than this indicate a storage fault, so further objects are never given up.
         if all.len() < limits::DAMAGED_OBJECTS_MAX || all.contains_key(key) {
-            all.insert(*key, tried);
+            all.insert(*key, failed_reads);
         }
-        tried
+        failed_reads
     }
 
     /// Clears the failures of an object that was read.

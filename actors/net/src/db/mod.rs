@@ -50,9 +50,9 @@ pub struct Db {
 impl Db {
     /// Opens a database of the node, creating it empty, and checks all of it.
     #[env::boxed]
-    pub async fn open(env: &Env, what: What) -> Result<Self, Failure> {
+    pub async fn open(env: &Env, spec: What) -> Result<Self, Failure> {
         let disk = env.disk.clone();
-        let file = run_blocking(&*env.blocking, move || DbFile::open(disk, what)).await?;
+        let file = run_blocking(&*env.blocking, move || DbFile::open(disk, spec)).await?;
         Ok(Self { blocking: env.blocking.clone(), file: Arc::new(file) })
     }
 
@@ -88,9 +88,9 @@ struct DbFile {
 }
 
 impl DbFile {
-    fn open(disk: Arc<dyn Disk>, what: What) -> Result<Self, Failure> {
-        let database = RwLock::new(what.open_or_create(&*disk)?);
-        Ok(Self { what, disk, database, has_failed: AtomicBool::new(false) })
+    fn open(disk: Arc<dyn Disk>, spec: What) -> Result<Self, Failure> {
+        let database = RwLock::new(spec.open_or_create(&*disk)?);
+        Ok(Self { what: spec, disk, database, has_failed: AtomicBool::new(false) })
     }
 
     fn database(&self) -> RwLockReadGuard<'_, Guarded> {
@@ -101,11 +101,11 @@ impl DbFile {
         if self.has_failed.load(Ordering::Acquire) {
             self.open_again()?;
         }
-        let done = self.database().write(durability, work);
-        if matches!(done, Err(redb::Error::Io(_) | redb::Error::PreviousIo)) {
+        let result = self.database().write(durability, work);
+        if matches!(result, Err(redb::Error::Io(_) | redb::Error::PreviousIo)) {
             self.has_failed.store(true, Ordering::Release);
         }
-        done
+        result
     }
 
     /// Reopens the database after a failed write, unless another thread has done so while this one waited for the lock.
@@ -127,7 +127,7 @@ impl What {
     /// with that marker was left by a crash and is recreated; an invalid file without it is damage.
     fn open_or_create(self, disk: &dyn Disk) -> Result<Guarded, Failure> {
         let failed = |error: io::Error| small_file::failure("open", disk, &error);
-        let unmade = format!("{}.unmade", self.name);
+        let creation_marker = format!("{}.unmade", self.name);
         let file = disk.file(self.name).map_err(|error| match error.kind() {
             io::ErrorKind::WouldBlock => Failure::retry(format!(
                 "{} in {} is in use: another nuthatch process is using this data directory",
@@ -136,18 +136,18 @@ impl What {
             )),
             _ => failed(error),
         })?;
-        let was_left = disk.exists(&unmade).map_err(failed)?;
-        let is_new = was_left || file.len().map_err(failed)? == 0;
+        let was_interrupted = disk.exists(&creation_marker).map_err(failed)?;
+        let is_new = was_interrupted || file.len().map_err(failed)? == 0;
         if is_new {
-            if was_left {
+            if was_interrupted {
                 probe::sometimes("a database that a crash left unmade is made");
             }
-            disk.replace(&unmade, &[]).map_err(failed)?;
+            disk.replace(&creation_marker, &[]).map_err(failed)?;
             file.set_len(0).map_err(failed)?;
         }
         let database = open(file).map_err(|error| self.failure(&disk.location(), &error))?;
         if is_new {
-            disk.remove(&unmade).map_err(failed)?;
+            disk.remove(&creation_marker).map_err(failed)?;
         }
         Ok(database)
     }
@@ -212,9 +212,9 @@ impl Guarded {
         guard(|| {
             let mut transaction = self.database()?.begin_write()?;
             transaction.set_durability(durability).map_err(|error| redb::Error::Corrupted(error.to_string()))?;
-            let done = work(&transaction)?;
+            let result = work(&transaction)?;
             transaction.commit()?;
-            Ok(done)
+            Ok(result)
         })
     }
 
@@ -257,10 +257,10 @@ pub fn is_guarded() -> bool {
 
 /// Turns a panic of redb into an error.
 fn guard<T>(work: impl FnOnce() -> Io<T>) -> Io<T> {
-    let was = GUARDED.replace(true);
-    let done = panic::catch_unwind(AssertUnwindSafe(work));
-    GUARDED.set(was);
-    done.unwrap_or_else(|_| Err(redb::Error::Corrupted("the database library failed while reading it".into())))
+    let was_guarded = GUARDED.replace(true);
+    let result = panic::catch_unwind(AssertUnwindSafe(work));
+    GUARDED.set(was_guarded);
+    result.unwrap_or_else(|_| Err(redb::Error::Corrupted("the database library failed while reading it".into())))
 }
 
 /// redb takes a concrete backend; `Disk` gives a boxed one.

@@ -42,9 +42,9 @@ impl Overlay {
     fn block(&self, number: u64, file_len: u64) -> io::Result<Box<[u8; BLOCK_BYTES as usize]>> {
         let mut block = Box::new([0; BLOCK_BYTES as usize]);
         let start = number * BLOCK_BYTES;
-        let there = file_len.saturating_sub(start).min(BLOCK_BYTES) as usize;
-        if there > 0 {
-            self.file.read(start, &mut block[..there])?;
+        let bytes_in_file = file_len.saturating_sub(start).min(BLOCK_BYTES) as usize;
+        if bytes_in_file > 0 {
+            self.file.read(start, &mut block[..bytes_in_file])?;
         }
         Ok(block)
     }
@@ -78,12 +78,12 @@ impl StorageBackend for Overlay {
         }
         let mut rest = out;
         for (number, from, count) in blocks(offset, rest.len()) {
-            let (now, later) = rest.split_at_mut(count);
+            let (in_block, after_block) = rest.split_at_mut(count);
             match written.blocks.get(&number) {
-                Some(block) => now.copy_from_slice(&block[from..from + count]),
-                None => now.copy_from_slice(&self.block(number, written.file_len)?[from..from + count]),
+                Some(block) => in_block.copy_from_slice(&block[from..from + count]),
+                None => in_block.copy_from_slice(&self.block(number, written.file_len)?[from..from + count]),
             }
-            rest = later;
+            rest = after_block;
         }
         Ok(())
     }
@@ -112,15 +112,15 @@ impl StorageBackend for Overlay {
         let mut written = self.written();
         let mut rest = data;
         for (number, from, count) in blocks(offset, data.len()) {
-            let (now, later) = rest.split_at(count);
+            let (in_block, after_block) = rest.split_at(count);
             if !written.blocks.contains_key(&number) {
                 let block = self.block(number, written.file_len)?;
                 written.blocks.insert(number, block);
             }
             if let Some(block) = written.blocks.get_mut(&number) {
-                block[from..from + count].copy_from_slice(now);
+                block[from..from + count].copy_from_slice(in_block);
             }
-            rest = later;
+            rest = after_block;
         }
         written.len = written.len.max(offset.saturating_add(data.len() as u64));
         Ok(())

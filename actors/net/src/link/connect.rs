@@ -38,7 +38,7 @@ impl Link {
             Ok((address, peer, orchestrator)) => {
                 Box::pin(self.try_given_addresses()).await;
                 // The keyset that it sent may have changed its entry in `candidates`.
-                let lists_peer = |known: &&String| addresses::each(known).any(|one| one == peer.address());
+                let lists_peer = |entry: &&String| addresses::each(entry).any(|one| one == peer.address());
                 let address = lock(&self.0.trust).addresses.iter().find(lists_peer).cloned().unwrap_or(address);
                 lock(&self.0.candidates).worked(&address);
                 let connected = Connected { address, peer };
@@ -70,7 +70,9 @@ impl Link {
     #[env::boxed]
     pub(super) async fn leave(&self, from: Connected) {
         let mut current = self.0.current.lock().await;
-        if current.as_ref().is_some_and(|now| now.peer.connection().stable_id() == from.peer.connection().stable_id()) {
+        let id = from.peer.connection().stable_id();
+        let is_current = current.as_ref().is_some_and(|connected| connected.peer.connection().stable_id() == id);
+        if is_current {
             self.failed(&from.address);
             *current = None;
             self.settle();
@@ -135,8 +137,8 @@ impl Link {
 
 /// Explains why a node has no keyset.
 async fn why_idle(peer: &Peer, address: &str) -> Failure {
-    let seen = peer.call(Inspect {}, DIAL_TIMEOUT).await;
-    let is_unfit = seen.is_ok_and(|seen| seen.readiness == Readiness::Unfit);
+    let inspection = peer.call(Inspect {}, DIAL_TIMEOUT).await;
+    let is_unfit = inspection.is_ok_and(|inspection| inspection.readiness == Readiness::Unfit);
     Failure::retry(if is_unfit {
         format!(
             "the node at {address} is running, but cannot join the cluster with its current data directory: see \

@@ -101,7 +101,7 @@ struct Inner {
 
 impl Link {
     /// A link that connects when it is first used.
-    pub fn new(env: &Env, endpoint: Endpoint, trust: Trust, pace: Pace, remedy: Remedy) -> Self {
+    pub fn new(env: &Env, endpoint: Endpoint, trust: Trust, pace: Pace, advice: Remedy) -> Self {
         let candidates = Candidates::new(&trust.addresses, u64::from_le_bytes(env.rng.array()));
         Self(Arc::new(Inner {
             env: env.clone(),
@@ -118,7 +118,7 @@ impl Link {
             book: Mutex::default(),
             replica_reads: Mutex::default(),
             returning: Tasks::new(),
-            remedy,
+            remedy: advice,
         }))
     }
 
@@ -162,8 +162,8 @@ impl Link {
 
     #[env::boxed]
     async fn ask_to_scrub(&self, request: Request) -> Answer {
-        let silence = "the orchestrators are still checking the storage";
-        self.exchange_for(SCRUB_RETRY_BUDGET, silence, |peer| ask_peer(peer, &request, SCRUB_TIMEOUT)).await
+        let default_message = "the orchestrators are still checking the storage";
+        self.exchange_for(SCRUB_RETRY_BUDGET, default_message, |peer| ask_peer(peer, &request, SCRUB_TIMEOUT)).await
     }
 
     /// Like `call`, but validates the reply, and fails over if `check` returns `Retry`.
@@ -199,45 +199,45 @@ impl Link {
 
     /// Repeats an attempt, with failover, until it gives an answer that is not retryable or the time is over.
     ///
-    /// `silence` is the error message until an attempt has produced its own.
-    async fn exchange_for<T, F, A>(&self, timeout: Duration, silence: &str, attempt: F) -> Result<T, Failure>
+    /// `default_message` is the error message until an attempt has produced its own.
+    async fn exchange_for<T, F, A>(&self, timeout: Duration, default_message: &str, attempt: F) -> Result<T, Failure>
     where
         F: Fn(Peer) -> A,
         A: Future<Output = Result<T, Failure>>,
     {
-        let last = Mutex::new(Failure::retry(silence));
+        let last_failure = Mutex::new(Failure::retry(default_message));
         let began = self.0.env.clock.monotonic();
         let first_contact_deadline = began + FIRST_RETRY_BUDGET;
-        let tries_for = *lock(&self.0.tries_for);
+        let budget_cap = *lock(&self.0.tries_for);
         let attempts = async {
-            let mut pause = Duration::ZERO;
+            let mut delay = Duration::ZERO;
             loop {
                 match self.once(&attempt).await {
-                    Err(failure) if failure.code == Code::Retry => *lock(&last) = failure,
+                    Err(failure) if failure.code == Code::Retry => *lock(&last_failure) = failure,
                     done => return Some(done),
                 }
                 self.reload_addresses();
                 let now = self.0.env.clock.monotonic();
                 let has_ever_connected = lock(&self.0.report).ever;
                 let is_unreachable = !has_ever_connected && now >= first_contact_deadline;
-                if is_unreachable || now.saturating_sub(began) >= tries_for {
+                if is_unreachable || now.saturating_sub(began) >= budget_cap {
                     return None;
                 }
-                let is_rate_limited = sentences::is_rate_limited(&lock(&last));
-                pause = if is_rate_limited { RATE_LIMIT_BACKOFF.after(pause) } else { PAUSE };
-                self.0.env.clock.sleep(pause).await;
+                let is_rate_limited = sentences::is_rate_limited(&lock(&last_failure));
+                delay = if is_rate_limited { RATE_LIMIT_BACKOFF.after(delay) } else { PAUSE };
+                self.0.env.clock.sleep(delay).await;
             }
         };
 
         let done = tokio::select! {
             done = tokio::time::timeout(timeout, attempts) => done.ok().flatten(),
-            never = self.warn_while_waiting(began, timeout.min(tries_for), &last) => match never {},
+            never = self.warn_while_waiting(began, timeout.min(budget_cap), &last_failure) => match never {},
         };
         match done {
             Some(done) => done,
             None => {
-                let reach = self.reachability().await;
-                Err(reach.explain(lock(&last).clone(), self.0.remedy.text))
+                let reachability = self.reachability().await;
+                Err(reachability.explain(lock(&last_failure).clone(), self.0.remedy.text))
             }
         }
     }
@@ -266,19 +266,28 @@ impl Link {
 
     /// Periodically warns the user that a call is still waiting, and why.
     #[env::boxed]
-    async fn warn_while_waiting(&self, began: Duration, timeout: Duration, last: &Mutex<Failure>) -> Infallible {
-        let mut pause = NOTICE;
+    async fn warn_while_waiting(
+        &self,
+        began: Duration,
+        timeout: Duration,
+        last_failure: &Mutex<Failure>,
+    ) -> Infallible {
+        let mut delay = NOTICE;
         loop {
-            self.0.env.clock.sleep(pause).await;
-            pause = Backoff::uncapped(NOTICE).after(pause);
+            self.0.env.clock.sleep(delay).await;
+            delay = Backoff::uncapped(NOTICE).after(delay);
             // An agent has no waiting user, and a whole fleet must not probe the remaining orchestrators.
             if matches!(self.0.pace, Pace::Idle) {
                 continue;
             }
-            let reach = self.reachability().await;
+            let reachability = self.reachability().await;
             let timeout = if lock(&self.0.report).ever { timeout } else { FIRST_RETRY_BUDGET };
-            let left = (began + timeout).saturating_sub(self.0.env.clock.monotonic());
-            tracing::warn!("{}; retrying for another {} s", reach.waits_for(&lock(last)), left.as_secs());
+            let time_left = (began + timeout).saturating_sub(self.0.env.clock.monotonic());
+            tracing::warn!(
+                "{}; retrying for another {} s",
+                reachability.waits_for(&lock(last_failure)),
+                time_left.as_secs()
+            );
         }
     }
 
@@ -302,12 +311,14 @@ impl Link {
         loop {
             let page = self.call(call(list.last())).await?;
             let taken = probe::limit(Limit::PageItems, page.items.len());
-            let more = page.more && taken > 0 || taken < page.items.len();
+            // Only the simulator takes a part of a page. An empty page ends the list, or the call would repeat forever.
+            let is_cut_short = taken < page.items.len();
+            let has_more = is_cut_short || (page.more && taken > 0);
             list.extend(page.items.into_iter().take(taken));
             if list.len() > limits::LIST_ITEMS_MAX {
                 return Err(Failure::invalid(format!("a list has more than {} items", limits::LIST_ITEMS_MAX)));
             }
-            if !more {
+            if !has_more {
                 return Ok(list);
             }
         }

@@ -57,17 +57,17 @@ impl Reachability {
     }
 
     /// Describes what a call is waiting for, given its last failure.
-    pub fn waits_for(&self, last: &Failure) -> String {
-        if sentences::is_rate_limited(last) {
-            return last.to_string();
+    pub fn waits_for(&self, last_failure: &Failure) -> String {
+        if sentences::is_rate_limited(last_failure) {
+            return last_failure.to_string();
         }
-        if self.has_majority() { format!("the cluster is not ready yet: {last}") } else { self.summary() }
+        if self.has_majority() { format!("the cluster is not ready yet: {last_failure}") } else { self.summary() }
     }
 
     /// Builds a call's final error, which names the unreachable orchestrators and says what to do if they have moved.
-    pub fn explain(&self, last: Failure, remedy: &str) -> Failure {
+    pub fn explain(&self, last_failure: Failure, remedy: &str) -> Failure {
         if self.has_majority() || self.probes.is_empty() {
-            return last;
+            return last_failure;
         }
         if self.probes.len() == 1
             && let Some(outdated) = self.outdated()
@@ -91,7 +91,7 @@ impl Reachability {
             0 => format!("{summary} ({each}). If the orchestrators have moved, {remedy}"),
             _ => format!("{summary} ({each}). {READING}"),
         };
-        Failure::new(last.code, message)
+        Failure::new(last_failure.code, message)
     }
 }
 

@@ -72,7 +72,7 @@ impl Link {
     /// Asks the current orchestrator. If that one is isolated and a search is due, asks the others for a better answer.
     pub(super) async fn best_answer(&self, query: ReplicaQuery) -> Result<ReplicaAnswer, Failure> {
         let newest_listed = lock(&self.0.replica_reads).newest_listed;
-        let needs = newest_listed.filter(|_| matches!(query, ReplicaQuery::View(_)));
+        let needs = if matches!(query, ReplicaQuery::View(_)) { newest_listed } else { None };
         let read = ReadReplica { query, needs };
 
         let mut answer = self.exchange(|peer| ask(peer, read.clone())).await?;

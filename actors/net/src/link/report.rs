@@ -32,9 +32,9 @@ pub(super) struct Accounts {
 impl Link {
     /// The link's state and statistics.
     pub fn report(&self) -> LinkReport {
-        let accounts = lock(&self.0.report);
-        let mut report = accounts.report.clone();
-        if let Some(peer) = &accounts.open {
+        let history = lock(&self.0.report);
+        let mut report = history.report.clone();
+        if let Some(peer) = &history.open {
             let stats = peer.connection().stats();
             report.bytes_sent += stats.udp_tx.bytes;
             report.bytes_received += stats.udp_rx.bytes;
@@ -49,25 +49,25 @@ impl Link {
 
     /// Adds the traffic of the abandoned connection to the totals.
     pub(super) fn settle(&self) {
-        let mut accounts = lock(&self.0.report);
-        if let Some(peer) = accounts.open.take() {
+        let mut history = lock(&self.0.report);
+        if let Some(peer) = history.open.take() {
             let stats = peer.connection().stats();
-            accounts.report.bytes_sent += stats.udp_tx.bytes;
-            accounts.report.bytes_received += stats.udp_rx.bytes;
-            accounts.report.connected = None;
+            history.report.bytes_sent += stats.udp_tx.bytes;
+            history.report.bytes_received += stats.udp_rx.bytes;
+            history.report.connected = None;
         }
     }
 
     /// Records a new connection in the link's report. Every connection after the first counts as a failover.
     pub(super) fn note(&self, connected: &Connected, orchestrator: Orchestrator) {
-        let mut accounts = lock(&self.0.report);
-        accounts.open = Some(connected.peer.clone());
-        accounts.report.connected = Some(orchestrator);
-        if accounts.ever {
+        let mut history = lock(&self.0.report);
+        history.open = Some(connected.peer.clone());
+        history.report.connected = Some(orchestrator);
+        if history.ever {
             probe::sometimes("a client fails over");
-            accounts.report.failovers += 1;
-            accounts.report.failover_done = Some(self.0.env.clock.monotonic());
+            history.report.failovers += 1;
+            history.report.failover_done = Some(self.0.env.clock.monotonic());
         }
-        accounts.ever = true;
+        history.ever = true;
     }
 }

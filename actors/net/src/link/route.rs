@@ -80,8 +80,8 @@ impl Link {
         if !is_first || self.0.pace != Pace::Idle || env.net.tunnels().is_none() {
             return;
         }
-        let reach = Reachability::of(&*env.net, vec![(address.to_owned(), Err(failure.clone()))]).await;
-        let problem = if reach.is_offline { reach.waits_for(failure) } else { failure.message.clone() };
+        let reachability = Reachability::of(&*env.net, vec![(address.to_owned(), Err(failure.clone()))]).await;
+        let problem = if reachability.is_offline { reachability.waits_for(failure) } else { failure.message.clone() };
         LastRoute { problem: Some(problem), ..LastRoute::load(env) }.save(env);
     }
 
@@ -94,18 +94,19 @@ impl Link {
         let peer = endpoint.dial(&address, Some(*old.key()), self.0.pace, DIAL_TIMEOUT).await.ok()?;
         peer.call(Hello { agent: AGENT.into() }, DIAL_TIMEOUT).await.ok()?;
         let mut current = self.0.current.lock().await;
-        let connected =
-            current.as_mut().filter(|it| it.peer.connection().stable_id() == old.connection().stable_id())?;
+        let connected = current
+            .as_mut()
+            .filter(|candidate| candidate.peer.connection().stable_id() == old.connection().stable_id())?;
         let mut orchestrator = self.report().connected?;
         orchestrator.address = peer.address().to_owned();
         connected.peer = peer.clone();
         LastRoute::of(peer.route()).save(&self.0.env);
-        let mut accounts = lock(&self.0.report);
+        let mut history = lock(&self.0.report);
         let stats = old.connection().stats();
-        accounts.report.bytes_sent += stats.udp_tx.bytes;
-        accounts.report.bytes_received += stats.udp_rx.bytes;
-        accounts.report.connected = Some(orchestrator);
-        accounts.open = Some(peer.clone());
+        history.report.bytes_sent += stats.udp_tx.bytes;
+        history.report.bytes_received += stats.udp_rx.bytes;
+        history.report.connected = Some(orchestrator);
+        history.open = Some(peer.clone());
         Some(peer.route())
     }
 }

@@ -62,7 +62,7 @@ impl Peers {
     /// Refuses a call of `node` that comes from another process than the one that this node reaches.
     #[env::boxed]
     pub async fn admit(&self, node: NodeId, caller: Process) -> Result<(), Failure> {
-        let reached = self.with_slot(node, |slot| match &*slot.dial.borrow() {
+        let reached = self.with_slot(node, |state| match &*state.dial.borrow() {
             Dial::Ready(peer) if peer.is_open() => Some(peer.clone()),
             _ => None,
         });
@@ -74,6 +74,7 @@ impl Peers {
                 let at = reached.address();
                 Err(Failure::new(Code::Superseded, format!("another process with the same keys is active at {at}")))
             }
+            // The process that this node reaches takes no part in the cluster, so the caller replaces it.
             Ok(_) => self.switch(node, &reached, caller).await,
             Err(_) if !reached.is_open() => Ok(()),
             Err(_) => Err(Failure::retry("an earlier process with the same keys may still be running: try again")),
@@ -83,8 +84,12 @@ impl Peers {
     /// Returns the orchestrators of which a second process is running, each with the address of that process.
     pub fn copies(&self) -> Vec<(Orchestrator, SocketAddr)> {
         let running = |other: Orchestrator| {
-            let address = self.with_slot(other.id(), |slot| {
-                slot.copy.as_ref().filter(|copy| *copy.is_running.borrow()).map(|copy| copy.process.address)
+            let address = self.with_slot(other.id(), |state| {
+                state
+                    .copy
+                    .as_ref()
+                    .filter(|duplicate| *duplicate.is_running.borrow())
+                    .map(|duplicate| duplicate.process.address)
             })?;
             Some((other, address))
         };
@@ -107,9 +112,9 @@ impl Peers {
             )));
         };
         self.notify_moved(&peer);
-        self.with_slot(node, |slot| {
-            slot.at = Some(caller.address);
-            slot.dial.send_replace(Dial::Ready(peer));
+        self.with_slot(node, |state| {
+            state.at = Some(caller.address);
+            state.dial.send_replace(Dial::Ready(peer));
         });
         Ok(())
     }
@@ -117,21 +122,26 @@ impl Peers {
     /// Holds a connection to a copy, so that it is reported exactly while it runs. A late call of a process
     /// that has ended is never reported, because that process cannot be dialed.
     fn watch_copy(&self, node: NodeId, key: PublicKey, process: Process) {
-        self.with_slot(node, |slot| {
-            if slot.copy.as_ref().is_some_and(|copy| copy.process.id == process.id && !copy.task.is_finished()) {
+        self.with_slot(node, |state| {
+            if state
+                .copy
+                .as_ref()
+                .is_some_and(|duplicate| duplicate.process.id == process.id && !duplicate.task.is_finished())
+            {
                 return;
             }
             let endpoint = self.0.endpoint.clone();
             let (report, is_running) = watch::channel(false);
             let task = self.0.tasks.spawn(async move {
-                let mut failed = 0;
-                while failed < FAILED_DIALS_MAX {
+                let mut failed_dials = 0;
+                while failed_dials < FAILED_DIALS_MAX {
                     let Some(peer) = process.dial(&endpoint, key).await else {
                         report.send_replace(false);
-                        failed += 1;
+                        failed_dials += 1;
                         continue;
                     };
-                    if !report.send_replace(true) {
+                    let was_running = report.send_replace(true);
+                    if !was_running {
                         probe::sometimes("a second process with an orchestrator's keys is shut out");
                         tracing::warn!(
                             %node,
@@ -139,11 +149,11 @@ impl Peers {
                             "a second process is running with an orchestrator's keys"
                         );
                     }
-                    failed = 0;
+                    failed_dials = 0;
                     peer.connection().closed().await;
                 }
             });
-            slot.copy = Some(WatchedCopy { process, is_running, task });
+            state.copy = Some(WatchedCopy { process, is_running, task });
         });
     }
 }

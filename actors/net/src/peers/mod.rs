@@ -75,14 +75,14 @@ struct Inner {
 pub struct Peers(Arc<Inner>);
 
 impl Peers {
-    /// The peers of `me`, as the roster in `records` names them.
-    pub fn new(endpoint: Endpoint, records: Shared<RecordSet>, me: NodeId, callers: Connections) -> Self {
+    /// The peers of `own_id`, as the roster in `records` names them.
+    pub fn new(endpoint: Endpoint, records: Shared<RecordSet>, own_id: NodeId, incoming: Connections) -> Self {
         let refused_by = watch::Sender::new(None);
         Self(Arc::new(Inner {
             endpoint,
             records,
-            me,
-            callers,
+            me: own_id,
+            callers: incoming,
             refused_by,
             slots: Mutex::default(),
             tasks: Tasks::new(),
@@ -98,7 +98,7 @@ impl Peers {
     /// Whether there are others, and this node has no connection with any of them.
     pub fn is_alone(&self) -> bool {
         let others = self.others();
-        let is_open = |slot: &mut Slot| matches!(&*slot.dial.borrow(), Dial::Ready(peer) if peer.is_open());
+        let is_open = |state: &mut Slot| matches!(&*state.dial.borrow(), Dial::Ready(peer) if peer.is_open());
         let is_connected =
             |other: &Orchestrator| self.0.callers.from(&other.key).is_some() || self.with_slot(other.id(), is_open);
         !others.is_empty() && !others.iter().any(is_connected)
@@ -112,10 +112,9 @@ impl Peers {
     /// Whether the node at `address` holds this key.
     pub async fn is_there(&self, address: &str, key: PublicKey) -> bool {
         let dialed = self.0.endpoint.dial(address, Some(key), Pace::Busy, DIAL_TIMEOUT).await;
-        dialed.is_ok_and(|peer| {
-            peer.close();
-            true
-        })
+        let Ok(peer) = dialed else { return false };
+        peer.close();
+        true
     }
 
     /// Calls a node of the roster.
@@ -150,6 +149,7 @@ impl Peers {
     #[env::boxed]
     async fn ask_all(&self, request: Request) -> Vec<Reply> {
         let mut awaited: Vec<NodeId> = self.others().iter().map(Orchestrator::id).collect();
+        // This node counts too, so half of the others complete a majority.
         let needed = awaited.len().div_ceil(2);
         let mut replies = Vec::new();
         let mut calls = FuturesUnordered::new();
@@ -188,7 +188,7 @@ impl Peers {
     /// Whether a peer was last reached at this address, which is also the source address of its calls.
     pub fn is_at(&self, address: SocketAddr) -> bool {
         let slots = self.0.slots.lock().unwrap_or_else(PoisonError::into_inner);
-        let nodes_at_address = slots.iter().filter(|(_, slot)| slot.at == Some(address)).map(|(node, _)| *node);
+        let nodes_at_address = slots.iter().filter(|(_, state)| state.at == Some(address)).map(|(node, _)| *node);
         let nodes_at_address: Vec<NodeId> = nodes_at_address.collect();
         drop(slots);
         !nodes_at_address.is_empty() && self.others().iter().any(|other| nodes_at_address.contains(&other.id()))
@@ -205,13 +205,13 @@ impl Peers {
         }))
     }
 
-    /// Counts consecutive unanswered calls, and closes the connection at `SILENCES_MAX`.
-    fn note(&self, node: NodeId, silent: bool) {
-        self.with_slot(node, |slot| {
-            slot.silences = if silent { slot.silences + 1 } else { 0 };
-            if slot.silences >= SILENCES_MAX {
-                slot.silences = 0;
-                if let Dial::Ready(peer) = &*slot.dial.borrow() {
+    /// Counts consecutive unanswered calls, and closes the connection at `UNANSWERED_CALLS_MAX`.
+    fn note(&self, node: NodeId, is_silent: bool) {
+        self.with_slot(node, |state| {
+            state.silences = if is_silent { state.silences + 1 } else { 0 };
+            if state.silences >= SILENCES_MAX {
+                state.silences = 0;
+                if let Dial::Ready(peer) = &*state.dial.borrow() {
                     peer.connection().close(CLOSE_SILENT, b"silent");
                 }
             }
@@ -221,27 +221,27 @@ impl Peers {
     /// Whether the newest keyset lists the peer. Closes the connection if not.
     fn in_roster(&self, peer: &Peer) -> bool {
         let records = self.0.records.read();
-        let named =
-            records.keyset().is_some_and(|(_, keyset)| keyset.orchestrators.iter().any(|o| o.key == *peer.key()));
-        if !named {
+        let is_listed =
+            records.keyset().is_some_and(|(_, keyset)| keyset.orchestrators.iter().any(|node| node.key == *peer.key()));
+        if !is_listed {
             peer.close();
         }
-        named
+        is_listed
     }
 
     /// Returns the open connection to a node, or waits for a dial. Concurrent callers share one dial.
     async fn peer(&self, node: NodeId) -> Result<Peer, Failure> {
-        let mut dial = self.with_slot(node, |slot| {
-            let needs_dial = match &*slot.dial.borrow() {
+        let mut dial = self.with_slot(node, |state| {
+            let needs_dial = match &*state.dial.borrow() {
                 Dial::Never | Dial::Failed(_) => true,
                 Dial::UnderWay => false,
                 Dial::Ready(peer) => !peer.is_open() || !self.in_roster(peer),
             };
             if needs_dial {
-                slot.dial.send_replace(Dial::UnderWay);
-                self.dial(node, slot.dial.clone());
+                state.dial.send_replace(Dial::UnderWay);
+                self.dial(node, state.dial.clone());
             }
-            slot.dial.subscribe()
+            state.dial.subscribe()
         });
         let done = dial.wait_for(|dial| matches!(dial, Dial::Ready(_) | Dial::Failed(_))).await;
         match done.as_deref() {
@@ -254,14 +254,14 @@ impl Peers {
     fn dial(&self, node: NodeId, done: watch::Sender<Dial>) {
         let this = self.clone();
         self.0.tasks.spawn(async move {
-            let found = this.others().into_iter().find(|other| other.id() == node);
-            let dialed = match found {
+            let orchestrator = this.others().into_iter().find(|other| other.id() == node);
+            let dialed = match orchestrator {
                 Some(other) => this.reach(&other).await,
                 None => Err(Failure::denied(format!("{node} is not an orchestrator of this cluster"))),
             };
             if let Ok(peer) = &dialed {
                 let at = crate::canonical(peer.connection().remote_address());
-                this.with_slot(node, |slot| slot.at = Some(at));
+                this.with_slot(node, |state| state.at = Some(at));
             }
             done.send_replace(dialed.map_or_else(Dial::Failed, Dial::Ready));
         });
@@ -272,12 +272,12 @@ impl Peers {
     /// Dials a node at its recorded address, then at the source address of its calls.
     async fn reach(&self, other: &Orchestrator) -> Result<Peer, Failure> {
         let dial = async |address: &str| self.0.endpoint.dial(address, Some(other.key), Pace::Busy, DIAL_TIMEOUT).await;
-        let refused = match dial(&other.address).await {
-            Err(refused) => refused,
+        let failure = match dial(&other.address).await {
+            Err(failure) => failure,
             reached => return reached,
         };
-        let Some(from) = self.0.callers.from(&other.key) else { return Err(refused) };
-        let Ok(peer) = dial(&addresses::candidates_from(from, &other.address)).await else { return Err(refused) };
+        let Some(from) = self.0.callers.from(&other.key) else { return Err(failure) };
+        let Ok(peer) = dial(&addresses::candidates_from(from, &other.address)).await else { return Err(failure) };
         probe::sometimes("an orchestrator that moved is found where it calls from");
         self.notify_moved(&peer);
         Ok(peer)

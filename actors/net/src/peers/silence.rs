@@ -25,7 +25,8 @@ pub(super) struct Contact {
 impl Contact {
     /// Takes a sample, and returns whether the peer is silent.
     fn sample(&mut self, received: u64, now: Duration) -> bool {
-        if received > std::mem::replace(&mut self.received, received) {
+        let received_before = std::mem::replace(&mut self.received, received);
+        if received > received_before {
             self.last = Some(now);
         }
         now.saturating_sub(*self.last.get_or_insert(now)) >= SILENCE
@@ -39,12 +40,12 @@ impl Peers {
             keyset.orchestrators.iter().find(|other| other.id() == node).map(|other| other.key)
         });
         let incoming = key.map_or(0, |key| self.0.callers.bytes_from(&key));
-        self.with_slot(node, |slot| {
-            let outgoing = match &*slot.dial.borrow() {
+        self.with_slot(node, |state| {
+            let outgoing = match &*state.dial.borrow() {
                 Dial::Ready(peer) => peer.connection().stats().udp_rx.bytes,
                 _ => 0,
             };
-            slot.contact.sample(incoming + outgoing, self.0.endpoint.now())
+            state.contact.sample(incoming + outgoing, self.0.endpoint.now())
         })
     }
 

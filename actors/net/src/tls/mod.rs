@@ -80,9 +80,10 @@ impl Credentials {
         Ok(config)
     }
 
-    /// The TLS configuration for dialing. `expected` pins the callee's key.
-    pub fn client(&self, expected: Option<PublicKey>) -> Result<QuicClientConfig, Failure> {
-        QuicClientConfig::try_from(self.client_config(expected)?).map_err(|error| Failure::internal(error.to_string()))
+    /// The TLS configuration for dialing. `pinned_key` pins the callee's key.
+    pub fn client(&self, pinned_key: Option<PublicKey>) -> Result<QuicClientConfig, Failure> {
+        QuicClientConfig::try_from(self.client_config(pinned_key)?)
+            .map_err(|error| Failure::internal(error.to_string()))
     }
 
     fn client_config(&self, expected: Option<PublicKey>) -> Result<rustls::ClientConfig, Failure> {
@@ -144,7 +145,11 @@ struct PossessionVerifier {
 
 impl PossessionVerifier {
     fn check(&self, certificate: &CertificateDer<'_>, chain: &[CertificateDer<'_>]) -> Result<(), rustls::Error> {
-        let key = key_of(certificate).filter(|_| chain.is_empty()).ok_or(CertificateError::BadEncoding)?;
+        let key = key_of(certificate).ok_or(CertificateError::BadEncoding)?;
+        // Our certificates are self-signed, so none has intermediates.
+        if !chain.is_empty() {
+            return Err(CertificateError::BadEncoding.into());
+        }
         match self.expected {
             Some(expected) if expected != key => Err(CertificateError::ApplicationVerificationFailure.into()),
             _ => Ok(()),
