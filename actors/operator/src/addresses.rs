@@ -45,16 +45,16 @@ impl Operator {
     pub async fn reconnect(&self, addresses: &[String]) -> Result<Vec<Orchestrator>, Failure> {
         self.endpoint.extend_to(addresses)?;
         let probes = addresses.iter().map(|address| self.link.find(address));
-        let found: Vec<Orchestrator> = join_all(probes).await.into_iter().collect::<Result<_, _>>()?;
-        if found.iter().any(|node| node.key != found[0].key) {
-            self.connect(&found).await?;
+        let orchestrators: Vec<Orchestrator> = join_all(probes).await.into_iter().collect::<Result<_, _>>()?;
+        if orchestrators.iter().any(|node| node.key != orchestrators[0].key) {
+            self.connect(&orchestrators).await?;
         }
-        Ok(found)
+        Ok(orchestrators)
     }
 
     /// Introduces orchestrators to each other until none of them is isolated.
     async fn connect(&self, nodes: &[Orchestrator]) -> Result<(), Failure> {
-        let give_up = self.env.clock.monotonic() + CONNECT_TIMEOUT;
+        let deadline = self.env.clock.monotonic() + CONNECT_TIMEOUT;
         loop {
             self.introduce(nodes).await;
             let checks = join_all(nodes.iter().map(|node| self.is_connected(node, nodes))).await;
@@ -64,7 +64,7 @@ impl Operator {
             if isolated.is_empty() {
                 return Ok(());
             }
-            if self.env.clock.monotonic() >= give_up {
+            if self.env.clock.monotonic() >= deadline {
                 return Err(Failure::retry(format!(
                     "this machine has saved the addresses, but these orchestrators do not reach the others: {}. Check \
                      that UDP passes between those addresses, or give the ones at which they reach each other",

@@ -46,10 +46,10 @@ pub struct Leaving<'a> {
 impl Leaving<'_> {
     /// Refreshes the other authors' records after the user has confirmed. This admin's stay as they were shown.
     pub async fn again(mut self) -> Result<Self, Failure> {
-        let now = self.operator.leaving(&self.admin).await?;
+        let current = self.operator.leaving(&self.admin).await?;
         let key = self.admin.key;
-        self.known.insert_all(now.known.iter().filter(|record| *record.author() != key).cloned());
-        self.roster = now.roster;
+        self.known.insert_all(current.known.iter().filter(|record| *record.author() != key).cloned());
+        self.roster = current.roster;
         Ok(self)
     }
 
@@ -93,28 +93,27 @@ impl Leaving<'_> {
         operator.check_root(root)?;
         let mut keyset = self.roster.keyset.clone();
         keyset.admins.retain(|admin| admin.key != self.admin.key);
-        let mut rest = self.without(except);
+        let mut kept_records = self.without(except);
 
         // Re-sign before the keyset changes, so that there is no gap. If an attacker has used the highest version, the
         // copy takes effect after the removal.
         let next_version = |record: &Record| record.version().next(number).unwrap_or(record.version());
-        let to_sign_again: Vec<&Record> = rest.winners().filter(|record| self.is_theirs(record)).collect();
-        for batch in
-            batches(to_sign_again.iter().filter_map(|record| operator.sign_again(record, next_version(record))))
-        {
+        let to_sign_again: Vec<&Record> = kept_records.winners().filter(|record| self.is_theirs(record)).collect();
+        let copies = to_sign_again.iter().filter_map(|record| operator.sign_again(record, next_version(record)));
+        for batch in batches(copies) {
             operator.submit_to_most(&self.roster, batch).await?;
         }
         let signed_again = to_sign_again.len();
         // Keep the records that others have signed meanwhile, because a storage may have a new credential.
         let latest_records = operator.known_to_most(&self.roster, Vec::new()).await?;
-        rest.insert_all(latest_records.into_iter().filter(|record| *record.author() != self.admin.key));
+        kept_records.insert_all(latest_records.into_iter().filter(|record| *record.author() != self.admin.key));
 
         // Clients reject versions below one that they have seen, and the admin can sign until the removal. Versions
         // under the new keyset outrank all of those.
         let version = Version::first(number + 1);
-        let mut payloads: Vec<Payload> = operator.gathered(&rest, &keyset, root).into_iter().collect();
+        let mut payloads: Vec<Payload> = operator.gathered(&kept_records, &keyset, root).into_iter().collect();
         // Clients that followed this admin's policies need a signed empty index to drop them.
-        if except.contains(&Subject::Policies) && rest.winner(&Subject::Policies).is_none() {
+        if except.contains(&Subject::Policies) && kept_records.winner(&Subject::Policies).is_none() {
             payloads.push(Payload::Policies(PolicyIndex::default()));
         }
         let needs_renewal = |record: &&Record| match record.subject() {
@@ -123,7 +122,8 @@ impl Leaving<'_> {
             subject => except.contains(&subject),
         };
         let new_records = payloads.into_iter().map(|payload| operator.sign(version, payload));
-        let renewed = rest.winners().filter(needs_renewal).filter_map(|record| operator.sign_again(record, version));
+        let renewed =
+            kept_records.winners().filter(needs_renewal).filter_map(|record| operator.sign_again(record, version));
 
         let mut renewed = batches(new_records.chain(renewed)).into_iter();
         let with_keyset = renewed.next().unwrap_or_default();
@@ -147,8 +147,8 @@ impl Operator {
         let roster = self.roster().await?;
         self.check_root(root)?;
         let mut keyset = roster.keyset.clone();
-        let (record, admin) = match keyset.admins.iter().find(|known| known.key == admin.key) {
-            Some(known) => (roster.record.clone(), known.clone()),
+        let (record, admin) = match keyset.admins.iter().find(|existing| existing.key == admin.key) {
+            Some(existing) => (roster.record.clone(), existing.clone()),
             None => {
                 check_newcomer(&keyset, &admin)?;
                 keyset.admins.push(admin.clone());
@@ -171,9 +171,9 @@ impl Operator {
         if roster.keyset.admins.iter().all(|admin| admin.key != self.key()) {
             return Err(Failure::denied("the key in this home directory is no longer an admin of this cluster"));
         }
-        let mut known = self.trust().records();
-        known.insert_all(self.known_to_most(&roster, Vec::new()).await?.into_iter().chain([roster.record.clone()]));
-        Ok(Leaving { operator: self, roster, admin: admin.clone(), known })
+        let mut records = self.trust().records();
+        records.insert_all(self.known_to_most(&roster, Vec::new()).await?.into_iter().chain([roster.record.clone()]));
+        Ok(Leaving { operator: self, roster, admin: admin.clone(), known: records })
     }
 
     /// Collects the records about these subjects (all listed ones, if empty) from a majority, since one node may lag.
@@ -190,7 +190,7 @@ impl Operator {
     }
 
     /// Calls all orchestrators, and returns the successful answers if they are a majority. Otherwise it calls all
-    /// again, and fails after `TIMEOUT`.
+    /// again, and fails after `MAJORITY_TIMEOUT`.
     async fn ask_most<'a, T, F>(
         &self,
         roster: &'a Roster,
@@ -199,19 +199,23 @@ impl Operator {
     where
         F: Future<Output = Result<T, Failure>>,
     {
-        let give_up = self.env.clock.monotonic() + TIMEOUT;
+        let deadline = self.env.clock.monotonic() + TIMEOUT;
         loop {
             let answers = join_all(roster.nodes.iter().map(|(node, _)| ask(node))).await;
             let count = answers.len();
-            let mut failed = None;
-            let answers =
-                answers.into_iter().filter_map(|answer| answer.map_err(|failure| failed = Some(failure)).ok());
-            let answered: Vec<T> = answers.collect();
-            match failed {
-                Some(_) if 2 * answered.len() > count => return Ok(answered),
-                None => return Ok(answered),
+            let mut last_failure = None;
+            let mut replies = Vec::new();
+            for answer in answers {
+                match answer {
+                    Ok(reply) => replies.push(reply),
+                    Err(failure) => last_failure = Some(failure),
+                }
+            }
+            match last_failure {
+                Some(_) if 2 * replies.len() > count => return Ok(replies),
+                None => return Ok(replies),
                 // One may just be starting.
-                Some(failure) if self.env.clock.monotonic() >= give_up => return Err(failure),
+                Some(failure) if self.env.clock.monotonic() >= deadline => return Err(failure),
                 Some(_) => self.env.clock.sleep(PAUSE).await,
             }
         }
@@ -220,7 +224,7 @@ impl Operator {
 
 /// Fails unless a keyset has room for one more admin of this name and key.
 pub(super) fn check_newcomer(keyset: &Keyset, admin: &Admin) -> Result<(), Failure> {
-    if keyset.admins.iter().any(|known| known.name == admin.name) {
+    if keyset.admins.iter().any(|existing| existing.name == admin.name) {
         return Err(Failure::invalid(format!(
             "an admin named {:?} already exists with a different key: choose another name, or first remove that \
              admin with `nuthatch admin remove`",

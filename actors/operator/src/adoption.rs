@@ -89,7 +89,7 @@ pub(super) fn names_the_same(record: &Record, keyset: &Keyset) -> bool {
         let nodes = keyset.orchestrators.iter().map(|orchestrator| orchestrator.key);
         nodes.chain(keyset.admins.iter().map(|admin| admin.key)).collect()
     };
-    matches!(record.payload(), Payload::Keyset(known) if keys(known) == keys(keyset))
+    matches!(record.payload(), Payload::Keyset(signed) if keys(signed) == keys(keyset))
 }
 
 /// Verifies that a node has the candidate's adoption code, and returns its entry for a keyset. If this root key has
@@ -150,7 +150,7 @@ pub(super) async fn adopt_one(
     code: &AdoptionCode,
 ) -> Result<(), Failure> {
     let root = keyset.first_root().ok_or_else(|| Failure::internal("a keyset is not signed by a root key"))?;
-    let give_up = env.clock.monotonic() + ADOPT_TIMEOUT;
+    let deadline = env.clock.monotonic() + ADOPT_TIMEOUT;
     loop {
         let attempt = async {
             let peer = endpoint.dial(&node.address, Some(node.key), Pace::Busy, TIMEOUT).await?;
@@ -162,7 +162,7 @@ pub(super) async fn adopt_one(
             adopted
         };
         match attempt.await {
-            Err(failure) if failure.code == Code::Retry && env.clock.monotonic() < give_up => {
+            Err(failure) if failure.code == Code::Retry && env.clock.monotonic() < deadline => {
                 env.clock.sleep(PAUSE).await;
             }
             done => return done,

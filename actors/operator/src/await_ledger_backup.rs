@@ -30,19 +30,21 @@ impl Operator {
     /// report the records of its backup. Records are not in the log, so the position need not advance with them.
     pub(super) async fn wait_for_backup(&self, applied: u64) -> Result<(), Failure> {
         let roster = self.roster().await?;
-        let give_up = self.env.clock.monotonic() + TIMEOUT;
+        let deadline = self.env.clock.monotonic() + TIMEOUT;
         loop {
             let (inspections, statuses) =
                 futures_util::join!(self.ask_each(&roster, wire::Inspect {}), self.ask_each(&roster, wire::Status {}));
-            let digests: Vec<_> = statuses.iter().map(|status| status.as_ref().ok().map(|it| it.records)).collect();
+            let digests: Vec<_> =
+                statuses.iter().map(|status| status.as_ref().ok().map(|answer| answer.records)).collect();
             let is_done = |(inspection, status): (Result<wire::Inspection, _>, Result<wire::NodeStatus, _>)| {
-                let is_later = inspection.is_ok_and(|it| it.backup.is_some_and(|backup| backup.applied > applied));
+                let is_later =
+                    inspection.is_ok_and(|answer| answer.backup.is_some_and(|backup| backup.applied > applied));
                 status.is_ok_and(|status| is_backed_up(status.records_backed_up(), &digests, is_later))
             };
             if inspections.into_iter().zip(statuses).any(is_done) {
                 return Ok(());
             }
-            if self.env.clock.monotonic() >= give_up {
+            if self.env.clock.monotonic() >= deadline {
                 return Err(Failure::retry(format!(
                     "the ledger backup does not include this change yet: run {} to see why",
                     Cure::ClusterStatus

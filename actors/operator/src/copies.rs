@@ -19,7 +19,7 @@ use protocol::{
 
 use super::{Expect, Operator, PAUSE, UncopiedRewrite, copy_checks, write_marker};
 
-/// The first interval between two requests for a run's progress. It grows up to `PAUSE`.
+/// The first interval between two requests for a run's progress. It grows up to `RETRY_DELAY`.
 const POLL_FIRST: Duration = Duration::from_millis(5);
 /// The time that a promotion waits for a sweep to finish deleting.
 const SWEEP_TIMEOUT: Duration = Duration::from_secs(1800);
@@ -28,8 +28,8 @@ impl Operator {
     /// The newest record of a storage that a majority of the orchestrators can show.
     #[env::boxed]
     pub async fn storage(&self, repository: RepositoryId) -> Result<Storage, Failure> {
-        let found = self.known_to_most(&self.roster().await?, vec![Subject::Storage(repository)]).await?;
-        let storage = self.verified(found).await?.storage(&repository).cloned();
+        let records = self.known_to_most(&self.roster().await?, vec![Subject::Storage(repository)]).await?;
+        let storage = self.verified(records).await?.storage(&repository).cloned();
         storage.ok_or_else(|| Failure::not_found(format!("the cluster has no storage with repository {repository}")))
     }
 
@@ -85,16 +85,16 @@ impl Operator {
     ) -> Result<(Storage, Location), Failure> {
         let mut storage = self.storage(copy.repository).await?;
         let earlier = storage.copies().into_iter().find(|known| known.storage.name == copy.name);
-        let is_known = earlier.as_ref().is_some_and(|earlier| earlier.storage.is_at(&copy));
-        let is_marked = copy_checks::check_contents(&self.env, &copy, credential, is_known).await?;
+        let is_same_location = earlier.as_ref().is_some_and(|earlier| earlier.storage.is_at(&copy));
+        let has_marker = copy_checks::check_contents(&self.env, &copy, credential, is_same_location).await?;
         // Each disk has a CA of its own, so a new CA at the same address may be an older disk.
         let is_other_disk = |earlier: &Location| {
             earlier.settings.is_removable && earlier.storage.ca_certificates != copy.ca_certificates
         };
-        let is_marked = is_marked && !earlier.as_ref().is_some_and(is_other_disk);
+        let has_marker = has_marker && !earlier.as_ref().is_some_and(is_other_disk);
         let mut location = Location { slot: storage.next_slot(), storage: copy, settings, since: self.env.clock.now() };
         match earlier {
-            Some(earlier) if is_known && is_marked => {
+            Some(earlier) if is_same_location && has_marker => {
                 location.slot = earlier.slot;
                 location.since = earlier.since;
             }
@@ -108,19 +108,19 @@ impl Operator {
 
     /// Carries a known storage's copies over to a record that updates its primary.
     pub(super) async fn keep_copies(&self, storage: &mut Storage) -> Result<(), Failure> {
-        let found = self.records(vec![Subject::Storage(storage.repository)]).await?;
-        let records = self.verified(found).await?;
-        let known = match records.winner(&Subject::Storage(storage.repository)).map(Record::payload) {
-            Some(Payload::Storage(known)) if known.has_locations() => known,
+        let unverified = self.records(vec![Subject::Storage(storage.repository)]).await?;
+        let records = self.verified(unverified).await?;
+        let recorded = match records.winner(&Subject::Storage(storage.repository)).map(Record::payload) {
+            Some(Payload::Storage(recorded)) if recorded.has_locations() => recorded,
             _ => return Ok(()),
         };
-        if let Some(copy) = known.copies().iter().find(|copy| copy.storage.is_at(storage)) {
+        if let Some(copy) = recorded.copies().iter().find(|copy| copy.storage.is_at(storage)) {
             return Err(Failure::invalid(format!(
                 "this is the copy {:?}: to store backups there, run `nuthatch storage copy promote`",
                 copy.storage.name
             )));
         }
-        storage.keep_locations_of(known);
+        storage.keep_locations_of(recorded);
         Ok(())
     }
 
@@ -161,9 +161,9 @@ impl Operator {
     /// a rewritten snapshot, that is listed again.
     #[env::boxed]
     pub async fn promote_copy(&self, repository: RepositoryId, slot: Slot) -> Result<(), Failure> {
-        let give_up = self.env.clock.monotonic() + SWEEP_TIMEOUT;
+        let deadline = self.env.clock.monotonic() + SWEEP_TIMEOUT;
         let is_deleting = |state: LocationState| state.progress.is_some_and(|it| it.phase == CopyPhase::Deleting);
-        while is_deleting(self.location_state(repository, slot).await?) && self.env.clock.monotonic() < give_up {
+        while is_deleting(self.location_state(repository, slot).await?) && self.env.clock.monotonic() < deadline {
             self.env.clock.sleep(PAUSE).await;
         }
         let mut storage = self.storage(repository).await?;
@@ -188,7 +188,7 @@ impl Operator {
         mut on_progress: impl FnMut(Option<&CopyProgress>) + Send,
     ) -> Result<LocationState, Failure> {
         let number = self.call(wire::RunCopy { repository, slot, request }).await?;
-        let mut pause = POLL_FIRST;
+        let mut delay = POLL_FIRST;
         loop {
             let state = self.location_state(repository, slot).await?;
             if state.answered >= number {
@@ -198,8 +198,8 @@ impl Operator {
                 };
             }
             on_progress(state.progress.as_ref());
-            self.env.clock.sleep(pause).await;
-            pause = PAUSE.min(pause * 9 / 8);
+            self.env.clock.sleep(delay).await;
+            delay = PAUSE.min(delay * 9 / 8);
         }
     }
 

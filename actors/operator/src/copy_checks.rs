@@ -28,18 +28,18 @@ pub async fn check_contents(
     env: &Env,
     copy: &Storage,
     credential: &StorageCredential,
-    is_known: bool,
+    is_known_copy: bool,
 ) -> Result<bool, Failure> {
     let store = env.storages.store(copy, credential).map_err(unusable)?;
     match with_retries(env, || store.get(MARKER, limits::MARKER_BYTES_MAX)).await {
-        Ok(bytes) if marker::decode(&bytes).is_ok_and(|found| found == copy.repository) => return Ok(true),
+        Ok(bytes) if marker::decode(&bytes).is_ok_and(|repository| repository == copy.repository) => return Ok(true),
         Ok(_) | Err(StoreError::TooLong { .. }) => {
             return Err(Failure::invalid(format!(
                 "{} holds another repository, or its object `{MARKER}` is damaged: choose an empty bucket or prefix",
                 copy.url()
             )));
         }
-        Err(StoreError::NotFound { .. }) if is_known => return Ok(false),
+        Err(StoreError::NotFound { .. }) if is_known_copy => return Ok(false),
         Err(StoreError::NotFound { .. }) => {}
         Err(error) => return Err(unusable(error)),
     }

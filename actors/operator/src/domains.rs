@@ -126,23 +126,28 @@ impl Operator {
     /// Encrypts every domain's secrets to the current admins and root. Returns the domains whose record does not name
     /// their newest generation.
     pub(super) async fn wrap_for_admins(&self, root: &Signer) -> Result<Vec<DomainId>, Failure> {
-        let mut behind = Vec::new();
+        let mut undelivered = Vec::new();
         let domains = self.records(Vec::new()).await?.into_iter().filter_map(|record| match record.subject() {
             Subject::Domain(id) => Some(id),
             _ => None,
         });
         for id in domains {
-            let known = self.known(&id).await?;
+            let domain_records = self.known(&id).await?;
             // One undecryptable domain must not block the others.
-            let secrets = opened(&known.records, &known.domain, &[root.sealing(), self.signer.sealing()]);
+            let secrets =
+                opened(&domain_records.records, &domain_records.domain, &[root.sealing(), self.signer.sealing()]);
             let Ok(Some(secrets)) = secrets else { continue };
-            let sealed = self.for_admins(&known.roster.keyset, id, &secrets)?;
-            self.submit_to_most(&known.roster, vec![self.sign(known.next(sealed.subject())?, sealed)]).await?;
-            if secrets.generation() > known.domain.generation {
-                behind.push(id);
+            let sealed = self.for_admins(&domain_records.roster.keyset, id, &secrets)?;
+            self.submit_to_most(
+                &domain_records.roster,
+                vec![self.sign(domain_records.next(sealed.subject())?, sealed)],
+            )
+            .await?;
+            if secrets.generation() > domain_records.domain.generation {
+                undelivered.push(id);
             }
         }
-        Ok(behind)
+        Ok(undelivered)
     }
 
     /// Merges all admins' copies of each domain's secrets, and encrypts them to a keyset's admins. Any copy may have a
@@ -156,28 +161,28 @@ impl Operator {
     /// Gives a domain a new generation and index key, which revoked members do not receive.
     #[env::boxed]
     pub async fn rotate(&self, id: &DomainId) -> Result<Delivered, Failure> {
-        let known = self.known(id).await?;
-        let mut secrets = self.own_copy(&known)?;
-        let keyset = known.roster.record.version().keyset;
-        let mut last = secrets.generation().max(keys::last_generation(keyset.saturating_sub(1)));
-        let before = self.applied().await?;
+        let domain_records = self.known(id).await?;
+        let mut secrets = self.own_copy(&domain_records)?;
+        let keyset = domain_records.roster.record.version().keyset;
+        let mut last_generation = secrets.generation().max(keys::last_generation(keyset.saturating_sub(1)));
+        let applied_before = self.applied().await?;
         for _ in 0..ROTATIONS_MAX {
-            let next = self.next_generation(&secrets, last, keyset)?;
-            let sealed = self.for_admins(&known.roster.keyset, *id, &next)?;
-            let proposed = self.sign(known.next(sealed.subject())?, sealed);
-            let decided = self.call(wire::Rotate { secrets: proposed.clone() }).await?;
-            if decided == proposed {
+            let next = self.next_generation(&secrets, last_generation, keyset)?;
+            let sealed = self.for_admins(&domain_records.roster.keyset, *id, &next)?;
+            let proposed = self.sign(domain_records.next(sealed.subject())?, sealed);
+            let committed_record = self.call(wire::Rotate { secrets: proposed.clone() }).await?;
+            if committed_record == proposed {
                 // Back the secret up before it is used, so that it survives the loss of all orchestrators. A rebuild
                 // completes the delivery.
-                self.submit_admin_secrets(&known, &next).await?;
-                self.wait_for_backup(before).await?;
+                self.submit_admin_secrets(&domain_records, &next).await?;
+                self.wait_for_backup(applied_before).await?;
                 let delivered = self.publish(id, &next).await?;
                 return Ok(Delivered { generation: next.generation(), ..delivered });
             }
             // The other admin's generation may already be in use, so it must be kept.
             probe::sometimes("another admin's rotation has come first");
             let mut theirs = self.trust().records();
-            theirs.insert_all([known.roster.record.clone(), Record::open(decided, &self.cluster)?]);
+            theirs.insert_all([domain_records.roster.record.clone(), Record::open(committed_record, &self.cluster)?]);
             let Some(Payload::AdminSecrets(sealed)) = theirs.winner(&Subject::AdminSecrets(*id)).map(Record::payload)
             else {
                 return Err(Failure::retry("the list of admins has changed in the meantime: run the command again"));
@@ -185,7 +190,7 @@ impl Operator {
             if let Ok(theirs) = &sealed.open(&self.signer.sealing()) {
                 secrets.add(theirs);
             }
-            last = last.max(sealed.generation);
+            last_generation = last_generation.max(sealed.generation);
         }
         Err(Failure::retry("other admins are rotating this domain's secret: run the command again when they are done"))
     }
@@ -193,13 +198,13 @@ impl Operator {
     /// Sends a domain's newest secrets to the members that lack them.
     #[env::boxed]
     pub async fn deliver(&self, id: &DomainId) -> Result<Delivered, Failure> {
-        let known = self.known(id).await?;
-        let before = self.applied().await?;
-        let secrets = self.own_copy(&known)?;
-        if secrets.generation() > known.domain.generation {
+        let domain_records = self.known(id).await?;
+        let applied_before = self.applied().await?;
+        let secrets = self.own_copy(&domain_records)?;
+        if secrets.generation() > domain_records.domain.generation {
             // A rotation was interrupted.
-            self.submit_admin_secrets(&known, &secrets).await?;
-            self.wait_for_backup(before).await?;
+            self.submit_admin_secrets(&domain_records, &secrets).await?;
+            self.wait_for_backup(applied_before).await?;
         }
         self.publish(id, &secrets).await
     }
@@ -208,10 +213,10 @@ impl Operator {
     /// already, it stays one.
     #[env::boxed]
     pub async fn set_escrow(&self, id: &DomainId, key: Option<EscrowKey>, root: &Signer) -> Result<(), Failure> {
-        let known = self.known(id).await?;
-        let present = known.domain.verified_escrow(&root.public()).filter(|present| Some(present.key) == key);
+        let domain_records = self.known(id).await?;
+        let present = domain_records.domain.verified_escrow(&root.public()).filter(|present| Some(present.key) == key);
         let escrow = present.or_else(|| key.map(|key| self.escrow(id, key)));
-        self.submit_escrow(&known, escrow, root).await
+        self.submit_escrow(&domain_records, escrow, root).await
     }
 
     /// Sets an escrow key as the domain's recovery key, for which members also store their keys in their commits.
@@ -223,57 +228,60 @@ impl Operator {
         binding_key: &BindingKey,
         root: &Signer,
     ) -> Result<(), Failure> {
-        let known = self.known(id).await?;
-        let binding = binding_key.bind(id, &self.own_copy(&known)?.generations);
+        let domain_records = self.known(id).await?;
+        let binding = binding_key.bind(id, &self.own_copy(&domain_records)?.generations);
         let binding = binding.ok_or_else(|| Failure::corrupt("the domain's secrets have no generation"))?;
-        self.submit_escrow(&known, Some(self.escrow(id, key).with_binding(binding)), root).await
+        self.submit_escrow(&domain_records, Some(self.escrow(id, key).with_binding(binding)), root).await
     }
 
     fn escrow(&self, domain: &DomainId, key: EscrowKey) -> Escrow {
         Escrow { cluster: self.cluster, domain: *domain, key, more: Default::default() }
     }
 
-    async fn submit_escrow(&self, known: &Known, escrow: Option<Escrow>, root: &Signer) -> Result<(), Failure> {
+    async fn submit_escrow(
+        &self,
+        domain_records: &Known,
+        escrow: Option<Escrow>,
+        root: &Signer,
+    ) -> Result<(), Failure> {
         self.check_root(root)?;
-        let domain = with_escrow(&known.domain, escrow, root);
-        let version = known.next(Subject::Domain(domain.id))?;
-        self.submit_to_most(&known.roster, vec![self.sign(version, Payload::Domain(domain))]).await
+        let domain = with_escrow(&domain_records.domain, escrow, root);
+        let version = domain_records.next(Subject::Domain(domain.id))?;
+        self.submit_to_most(&domain_records.roster, vec![self.sign(version, Payload::Domain(domain))]).await
     }
 
     /// Encrypts these secrets to the admins, and submits them to a majority.
-    async fn submit_admin_secrets(&self, known: &Known, secrets: &Welcome) -> Result<(), Failure> {
-        let sealed = self.for_admins(&known.roster.keyset, known.domain.id, secrets)?;
+    async fn submit_admin_secrets(&self, domain_records: &Known, secrets: &Welcome) -> Result<(), Failure> {
+        let sealed = self.for_admins(&domain_records.roster.keyset, domain_records.domain.id, secrets)?;
         // The version rises with the generation, so an admin's record with more generations wins in any order.
-        let version = known.next(sealed.subject())?.max(self.version_of(known, secrets));
-        self.submit_to_most(&known.roster, vec![self.sign(version, sealed)]).await
+        let version = domain_records.next(sealed.subject())?.max(self.version_of(domain_records, secrets));
+        self.submit_to_most(&domain_records.roster, vec![self.sign(version, sealed)]).await
     }
 
     /// A version that is higher with a later generation, and within one at a later time.
-    fn version_of(&self, known: &Known, secrets: &Welcome) -> Version {
-        let keyset = known.roster.record.version().keyset;
+    fn version_of(&self, domain_records: &Known, secrets: &Welcome) -> Version {
+        let keyset = domain_records.roster.record.version().keyset;
         let generation = secrets.generation().saturating_sub(keys::last_generation(keyset.saturating_sub(1)));
-        Version {
-            keyset,
-            counter: u64::from(generation) << TIME_BITS | self.env.clock.now().0 & ((1 << TIME_BITS) - 1),
-        }
+        let time = self.env.clock.now().0 & ((1 << TIME_BITS) - 1);
+        Version { keyset, counter: (u64::from(generation) << TIME_BITS) | time }
     }
 
     /// Distributes secrets: first to members, then to the domain record and the orchestrators.
     async fn publish(&self, id: &DomainId, secrets: &Welcome) -> Result<Delivered, Failure> {
-        let known = self.known(id).await?;
+        let domain_records = self.known(id).await?;
         let secrets = &mut secrets.clone();
         // Another admin may have rotated it under another keyset.
-        if let Ok(all) = &self.own_copy(&known) {
+        if let Ok(all) = &self.own_copy(&domain_records) {
             secrets.add(all);
         }
-        let roster = &known.roster;
+        let roster = &domain_records.roster;
         let generation = secrets.generation();
         let mut records = Vec::new();
         let clients = self.clients().await?.into_iter().filter(|client| client.enrollment.domain == *id);
         let (left_out, mut members): (Vec<_>, Vec<_>) = clients.partition(ClientStatus::is_ended);
         members.retain(|member| member.custody().unwrap_or_default().generation != generation);
         for member in &members {
-            records.push(self.for_member(member, secrets, self.version_of(&known, secrets))?);
+            records.push(self.for_member(member, secrets, self.version_of(&domain_records, secrets))?);
         }
         for batch in batches(records.into_iter()) {
             self.submit_to_most(roster, batch).await?;
@@ -292,20 +300,24 @@ impl Operator {
     /// Advances the domain record to the newest generation. Returns true if it was already there or beyond. After a
     /// submission it returns false, so that the caller checks again whether the new record has won.
     async fn announce(&self, id: &DomainId, secrets: &Welcome) -> Result<bool, Failure> {
-        let known = self.known(id).await?;
-        let Some(steps @ 1..) = secrets.generation().checked_sub(known.domain.generation) else { return Ok(true) };
+        let domain_records = self.known(id).await?;
+        let Some(steps @ 1..) = secrets.generation().checked_sub(domain_records.domain.generation) else {
+            return Ok(true);
+        };
         let index_id = SecretId::DomainIndex(*id);
         let index = committed(secrets);
-        let domain = Domain { generation: secrets.generation(), index: index.hash(&index_id), ..known.domain.clone() };
+        let domain =
+            Domain { generation: secrets.generation(), index: index.hash(&index_id), ..domain_records.domain.clone() };
         let raised = |version: Version| Version {
             counter: version.counter.saturating_add(u64::from(steps) * GENERATION_STEP),
             ..version
         };
         let mut records = Vec::new();
         for payload in [Payload::Domain(domain), Payload::Secret(self.seal(index_id, &index).await?)] {
-            records.push(self.sign(raised(known.next(payload.subject())?), payload));
+            records.push(self.sign(raised(domain_records.next(payload.subject())?), payload));
         }
-        self.submit_to_most(&known.roster, records).await.map(|()| false)
+        self.submit_to_most(&domain_records.roster, records).await?;
+        Ok(false)
     }
 
     /// Collects a domain's record, the admins' copies of its secrets and its index key from a majority of the
@@ -322,24 +334,33 @@ impl Operator {
         Ok(Known { roster, records, domain })
     }
 
-    fn own_copy(&self, known: &Known) -> Result<Welcome, Failure> {
-        let secrets = opened(&known.records, &known.domain, &[self.signer.sealing()])?;
-        secrets.ok_or_else(|| Failure::not_found(format!("no admin holds the secrets of {:?}", known.domain.name)))
+    fn own_copy(&self, domain_records: &Known) -> Result<Welcome, Failure> {
+        let secrets = opened(&domain_records.records, &domain_records.domain, &[self.signer.sealing()])?;
+        secrets.ok_or_else(|| {
+            Failure::not_found(format!("no admin holds the secrets of {:?}", domain_records.domain.name))
+        })
     }
 
     /// Adds a generation with the number `last + 1`, and a new index key, to a copy of these secrets. Fails if the
     /// domain or the keyset has no generation left.
-    fn next_generation(&self, secrets: &Welcome, last: u32, keyset: u64) -> Result<Welcome, Failure> {
+    fn next_generation(&self, secrets: &Welcome, last_generation: u32, keyset: u64) -> Result<Welcome, Failure> {
         let is_below_limit =
-            secrets.generations.len() < limits::GENERATIONS_MAX && last < keys::last_generation(keyset);
-        let Some(newest) = secrets.generations.last().filter(|_| is_below_limit) else {
-            return Err(Failure::invalid(
-                "this domain has reached the maximum number of key rotations: create a new domain",
-            ));
+            secrets.generations.len() < limits::GENERATIONS_MAX && last_generation < keys::last_generation(keyset);
+        let newest = match secrets.generations.last() {
+            Some(newest) if is_below_limit => newest,
+            _ => {
+                return Err(Failure::invalid(
+                    "this domain has reached the maximum number of key rotations: create a new domain",
+                ));
+            }
         };
         let mut next = secrets.clone();
-        next.add_generations(&[Generation { number: last + 1, cipher: newest.cipher, secret: self.env.rng.array() }]);
-        let index_key = IndexKey { number: IndexKeys::number_of(last + 1), secret: self.env.rng.array() };
+        next.add_generations(&[Generation {
+            number: last_generation + 1,
+            cipher: newest.cipher,
+            secret: self.env.rng.array(),
+        }]);
+        let index_key = IndexKey { number: IndexKeys::number_of(last_generation + 1), secret: self.env.rng.array() };
         if let Some(new) = &IndexKeys::of(vec![index_key]) {
             next.index.add(new);
         }
@@ -350,18 +371,23 @@ impl Operator {
         let root = keyset.later_root().unwrap_or(self.trust().root);
         let keys: Vec<PublicKey> = keyset.admins.iter().map(|admin| admin.key).chain([root]).collect();
         // Skip invalid keys, such as mistyped ones.
-        let to: Vec<EncryptionKey> = keys.iter().filter_map(|key| sign::to_x25519(key).ok()).collect();
-        Ok(Payload::AdminSecrets(AdminSecrets::seal(domain, secrets, &to, &mut |bytes| self.env.rng.fill(bytes))?))
+        let recipients: Vec<EncryptionKey> = keys.iter().filter_map(|key| sign::to_x25519(key).ok()).collect();
+        Ok(Payload::AdminSecrets(AdminSecrets::seal(domain, secrets, &recipients, &mut |bytes| {
+            self.env.rng.fill(bytes)
+        })?))
     }
 
     fn for_member(&self, member: &ClientStatus, secrets: &Welcome, version: Version) -> Result<SignedRecord, Failure> {
         let enrollment = &member.enrollment;
         let fill = &mut |bytes: &mut [u8]| self.env.rng.fill(bytes);
         // A revoked machine's own key is left out, but its recovery kit can still decrypt.
-        let to: Vec<EncryptionKey> =
-            (!member.revoked).then_some(enrollment.keys.sealing).into_iter().chain([enrollment.kit.opening]).collect();
+        let mut recipients: Vec<EncryptionKey> = Vec::new();
+        if !member.revoked {
+            recipients.push(enrollment.keys.sealing);
+        }
+        recipients.push(enrollment.kit.opening);
         // A member with invalid keys must not block delivery to the others.
-        let sealed = MemberSecrets::seal(enrollment.client, secrets, &to, fill)
+        let sealed = MemberSecrets::seal(enrollment.client, secrets, &recipients, fill)
             .or_else(|_| MemberSecrets::seal(enrollment.client, secrets, &[], fill))?;
         Ok(self.sign(version, Payload::MemberSecrets(sealed)))
     }

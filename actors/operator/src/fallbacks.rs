@@ -28,10 +28,10 @@ pub struct UncopiedRewrite {
 impl UncopiedRewrite {
     /// Those of one client in a copy with this state. A purged original no longer counts.
     pub fn find(review: &SnapshotReview, repository: RepositoryId, state: &LocationState) -> Vec<Self> {
-        let in_storage = || review.snapshots.items.iter().filter(|it| it.record.repository == repository);
-        let records: Vec<&SnapshotRecord> = in_storage().map(|it| &it.record).collect();
+        let in_storage = || review.snapshots.items.iter().filter(|reviewed| reviewed.record.repository == repository);
+        let records: Vec<&SnapshotRecord> = in_storage().map(|reviewed| &reviewed.record).collect();
         let dispositions: BTreeMap<SnapshotId, Disposition> =
-            in_storage().filter_map(|it| Some((it.record.id, it.disposition?))).collect();
+            in_storage().filter_map(|reviewed| Some((reviewed.record.id, reviewed.disposition?))).collect();
         let holdings = Holdings::of(state);
         let is_listed =
             |record: &SnapshotRecord| dispositions.get(&record.id).and_then(Disposition::forgotten).is_none();
@@ -55,7 +55,8 @@ impl Operator {
         let originals = rewrites.iter().map(|rewrite| rewrite.original.id).collect();
         let replacements = rewrites.iter().map(|rewrite| rewrite.replacement).collect();
         // An undelete pins, so either the original or the replacement has a pin too many.
-        let surplus_pin = |it: &UncopiedRewrite| if it.is_pinned { it.replacement } else { it.original.id };
+        let surplus_pin =
+            |uncopied: &UncopiedRewrite| if uncopied.is_pinned { uncopied.replacement } else { uncopied.original.id };
         let steps: [(DispositionAction, Vec<SnapshotId>); 3] = [
             (DispositionAction::Undelete, originals),
             (DispositionAction::Unpin, rewrites.iter().map(surplus_pin).collect()),
@@ -63,8 +64,8 @@ impl Operator {
             (DispositionAction::ForgetNow, replacements),
         ];
         for (action, snapshots) in steps.iter().filter(|(_, snapshots)| !snapshots.is_empty()) {
-            let seen = self.review_snapshots(client, None).await?;
-            self.change_dispositions((client, &seen), *action, snapshots).await?;
+            let review = self.review_snapshots(client, None).await?;
+            self.change_dispositions((client, &review), *action, snapshots).await?;
         }
         Ok(())
     }

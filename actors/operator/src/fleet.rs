@@ -22,22 +22,22 @@ use protocol::{
 use super::Operator;
 
 impl Operator {
-    /// Issues an order, which stays valid for `waits` for offline clients.
+    /// Issues an order, which stays valid for `lifetime` for offline clients.
     #[env::boxed]
-    pub async fn order(&self, to: Selector, task: Task, waits: Duration) -> Result<Order, Failure> {
-        self.give(self.new_order(to, task, waits)).await
+    pub async fn order(&self, to: Selector, task: Task, lifetime: Duration) -> Result<Order, Failure> {
+        self.give(self.new_order(to, task, lifetime)).await
     }
 
     /// Orders clients to run one of their jobs.
     #[env::boxed]
-    pub async fn order_job(&self, to: Selector, job: &JobName, waits: Duration) -> Result<Order, Failure> {
-        self.give(self.new_order(to, Task::BackUp, waits).with_job(job)).await
+    pub async fn order_job(&self, to: Selector, job: &JobName, lifetime: Duration) -> Result<Order, Failure> {
+        self.give(self.new_order(to, Task::BackUp, lifetime).with_job(job)).await
     }
 
     /// Orders a client to send the error messages of one run.
     #[env::boxed]
-    pub async fn order_diagnosis(&self, client: ClientId, run: &RunKey, waits: Duration) -> Result<Order, Failure> {
-        self.give(self.new_order(Selector::Client(client), Task::Diagnose, waits).with_run(run)).await
+    pub async fn order_diagnosis(&self, client: ClientId, run: &RunKey, lifetime: Duration) -> Result<Order, Failure> {
+        self.give(self.new_order(Selector::Client(client), Task::Diagnose, lifetime).with_run(run)).await
     }
 
     /// Returns a client's recent backups, newest first, and whether the list includes failed ones. A cluster with an
@@ -72,16 +72,16 @@ impl Operator {
         &self,
         client: ClientId,
         source: &RestoreSource,
-        waits: Duration,
+        lifetime: Duration,
     ) -> Result<Order, Failure> {
         self.require_history_version("ordering a restore").await?;
-        self.give(self.new_order(Selector::Client(client), Task::Restore, waits).with_restore_source(source)).await
+        self.give(self.new_order(Selector::Client(client), Task::Restore, lifetime).with_restore_source(source)).await
     }
 
-    fn new_order(&self, to: Selector, task: Task, waits: Duration) -> Order {
+    fn new_order(&self, to: Selector, task: Task, lifetime: Duration) -> Order {
         let id = OrderId(self.env.rng.array());
         let given = self.env.clock.now();
-        Order { id, to, task, given, expires: given.plus_secs(waits.as_secs()), more: Default::default() }
+        Order { id, to, task, given, expires: given.plus_secs(lifetime.as_secs()), more: Default::default() }
     }
 
     async fn give(&self, order: Order) -> Result<Order, Failure> {
@@ -89,7 +89,7 @@ impl Operator {
         Ok(order)
     }
 
-    /// Holds back the alerts about a client until a time. `None` ends the silence.
+    /// Suppresses the alerts about a client until a time. `None` ends the silence.
     #[env::boxed]
     pub async fn silence(&self, client: ClientId, until: Option<UnixMillis>, reason: &str) -> Result<(), Failure> {
         self.require_history_version("silencing alerts").await?;

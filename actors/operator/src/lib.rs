@@ -166,7 +166,9 @@ impl Operator {
             let is_its_entry =
                 |entry: &&AuditEntry| matches!(&entry.act, Act::Signed { hash, .. } if hash == record.hash());
             let at = revocation.at().or_else(|| audit.iter().rfind(is_its_entry).map(|entry| entry.at));
-            if let Some(at) = at.filter(|_| records.client_revoked(&revocation.id)) {
+            if let Some(at) = at
+                && records.client_revoked(&revocation.id)
+            {
                 times.insert(revocation.id, at);
             }
         }
@@ -191,10 +193,8 @@ impl Operator {
     /// Revokes a client's current keys. Its recovery kit can issue new ones.
     #[env::boxed]
     pub async fn revoke_keys(&self, client: &Enrollment, reason: &str) -> Result<(), Failure> {
-        self.submit(vec![Payload::ClientRevocation(
-            Revocation::new(client.client, reason).through(client.certificate_number),
-        )])
-        .await
+        let revocation = Revocation::new(client.client, reason).through(client.certificate_number);
+        self.submit(vec![Payload::ClientRevocation(revocation)]).await
     }
 
     /// The keys that a client has had, with their key rings.

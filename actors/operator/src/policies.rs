@@ -67,8 +67,8 @@ impl Operator {
     /// The policies that an index names.
     #[env::boxed]
     pub async fn policies_of(&self, index: &PolicyIndex) -> Result<Policies, Failure> {
-        let found = if index.policies.is_empty() { Vec::new() } else { self.records(subjects(index)).await? };
-        all_of(index, &self.verified(found).await?)
+        let unverified = if index.policies.is_empty() { Vec::new() } else { self.records(subjects(index)).await? };
+        all_of(index, &self.verified(unverified).await?)
     }
 
     /// The changes that the ledger remembers, the oldest first.
@@ -133,17 +133,13 @@ impl Operator {
         let roster = self.roster().await?;
         let mut records = self.trust().records();
         let base_index = base.index.map(|signed| Record::open(signed, &self.cluster)).transpose()?;
-        records.insert_all(
-            self.known_to_most(&roster, vec![Subject::Policies])
-                .await?
-                .into_iter()
-                .chain(base_index)
-                .chain([roster.record.clone()]),
-        );
+        let majority_indexes = self.known_to_most(&roster, vec![Subject::Policies]).await?;
+        records.insert_all(majority_indexes.into_iter().chain(base_index).chain([roster.record.clone()]));
         let current_index = records.policy_index()?.cloned().unwrap_or_default();
         if !current_index.policies.is_empty() {
             records.insert_all(self.records(subjects(&current_index)).await?);
         }
+        // One orchestrator may lag, but a majority had each policy before its index was proposed.
         if all_of(&current_index, &records).is_err() {
             records.insert_all(self.known_to_most(&roster, subjects(&current_index)).await?);
         }
@@ -187,20 +183,18 @@ impl Operator {
         let version =
             next_version(records.winner(&Subject::Policies).map(Record::version).unwrap_or_default(), keyset)?;
         let number = index.number;
-        match self
-            .call(wire::AmendPolicies { after: base.decided, index: self.sign(version, Payload::Policies(index)) })
-            .await
-        {
+        let proposal = wire::AmendPolicies { after: base.decided, index: self.sign(version, Payload::Policies(index)) };
+        match self.call(proposal).await {
             Err(failure) if failure.code == Code::Superseded => Ok(None),
             decided => decided.map(|()| Some(Amended { number, before, after, preview })),
         }
     }
 
     /// Builds a record set from these records and the newest keyset, which drops those whose author is not authorized.
-    pub(super) async fn verified(&self, found: Vec<Record>) -> Result<RecordSet, Failure> {
+    pub(super) async fn verified(&self, unverified: Vec<Record>) -> Result<RecordSet, Failure> {
         let keyset = self.keyset_record().await?;
         let mut records = self.trust().records();
-        records.insert_all(found.into_iter().chain([keyset]));
+        records.insert_all(unverified.into_iter().chain([keyset]));
         Ok(records)
     }
 }

@@ -69,12 +69,11 @@ impl Operator {
                 Some(node) => self.ask_much(node, call).await?,
                 None => self.call(call).await?,
             };
-            let more = page.more && !page.items.is_empty();
+            let has_more = page.more && !page.items.is_empty();
             for signed in page.items {
                 let record = Record::open(signed, &self.cluster)?;
-                if after.is_some_and(|after| record.subject_and_author() <= after)
-                    || records.len() >= limits::LIST_ITEMS_MAX
-                {
+                let is_out_of_order = after.is_some_and(|after| record.subject_and_author() <= after);
+                if is_out_of_order || records.len() >= limits::LIST_ITEMS_MAX {
                     return Err(Failure::new(
                         Code::Corrupt,
                         "the orchestrator's list of records is out of order or too long",
@@ -82,7 +81,7 @@ impl Operator {
                 }
                 records.push(record);
             }
-            if !more {
+            if !has_more {
                 return Ok(records);
             }
         }
@@ -101,13 +100,13 @@ impl Operator {
     /// Fetches and checks the newest keyset's record. It retries for `LAG_TIMEOUT` while the orchestrator has none, or
     /// only one that fails the check.
     pub(super) async fn keyset_record(&self) -> Result<Record, Failure> {
-        let give_up = self.env.clock.monotonic() + LAG_TIMEOUT;
+        let deadline = self.env.clock.monotonic() + LAG_TIMEOUT;
         loop {
             let newest = self.records(vec![Subject::Keyset]).await?.into_iter().next();
             let newest = newest.ok_or_else(|| Failure::retry("the orchestrator sent no keyset"));
             match newest.and_then(|newest| self.check_keyset(newest)) {
                 // A lagging orchestrator catches up within seconds.
-                Err(failure) if failure.code == Code::Retry && self.env.clock.monotonic() < give_up => {
+                Err(failure) if failure.code == Code::Retry && self.env.clock.monotonic() < deadline => {
                     self.env.clock.sleep(PAUSE).await;
                 }
                 checked => return checked,
@@ -166,28 +165,28 @@ impl Operator {
     async fn versions(&self, subjects: Vec<Subject>) -> Result<(u64, BTreeMap<Subject, Version>), Failure> {
         let call = wire::GetRecords { all: true, ..wire::GetRecords::about(subjects) };
         let mut records = self.list_records(None, call.clone()).await?;
-        let newest = self.keyset_record().await?;
-        let keyset = roster::keyset_of(&newest)?;
-        let nodes = self.located(&newest).await?;
-        let asked = nodes.iter().map(|node| self.ask(node, call.clone()));
-        for page in futures_util::future::join_all(asked).await.into_iter().flatten() {
+        let keyset_record = self.keyset_record().await?;
+        let keyset = roster::keyset_of(&keyset_record)?;
+        let nodes = self.located(&keyset_record).await?;
+        let calls = nodes.iter().map(|node| self.ask(node, call.clone()));
+        for page in futures_util::future::join_all(calls).await.into_iter().flatten() {
             records.extend(page.items.into_iter().filter_map(|signed| Record::open(signed, &self.cluster).ok()));
         }
-        let number = newest.version().keyset;
+        let number = keyset_record.version().keyset;
         let root = self.trust().newest_root();
-        let mut newest = BTreeMap::new();
-        let counts = |record: &&Record| {
+        let mut versions = BTreeMap::new();
+        let is_counted = |record: &&Record| {
             // Secrets of different authors do not compete, so only this admin's own version matters.
             let is_relevant =
                 !matches!(record.subject(), Subject::Secret(_)) || *record.author() == self.signer.public();
             let is_authorized = || may_author(&keyset, &root, &record.subject(), record.author());
             is_relevant && record.version().keyset <= number && is_authorized()
         };
-        for record in records.iter().filter(counts) {
-            let version: &mut Version = newest.entry(record.subject()).or_default();
+        for record in records.iter().filter(is_counted) {
+            let version: &mut Version = versions.entry(record.subject()).or_default();
             *version = record.version().max(*version);
         }
-        Ok((number, newest))
+        Ok((number, versions))
     }
 
     /// Signs a record with the admin key.

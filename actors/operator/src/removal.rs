@@ -23,9 +23,9 @@ impl Operator {
 
     /// Fails unless the cluster has this version. `need` is the start of the error message.
     pub(super) async fn require_cluster_version(&self, version: u8, need: &str) -> Result<(), Failure> {
-        let give_up = self.env.clock.monotonic() + VERSION_TIMEOUT;
+        let deadline = self.env.clock.monotonic() + VERSION_TIMEOUT;
         while self.call(wire::GetVersions {}).await?.active < Some(version) {
-            if self.env.clock.monotonic() >= give_up {
+            if self.env.clock.monotonic() >= deadline {
                 return Err(Failure::invalid(format!(
                     "{need} on every orchestrator: upgrade them, and check that all are running with `nuthatch \
                      cluster status`"

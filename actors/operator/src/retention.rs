@@ -27,29 +27,29 @@ impl Operator {
         review(&self.link, client, retention).await
     }
 
-    /// Changes the marks of snapshots. It is refused if somebody else has changed the client's marks since `seen`.
+    /// Changes the marks of snapshots. It is refused if somebody else has changed the client's marks since `review`.
     #[env::boxed]
     pub async fn change_dispositions(
         &self,
-        (client, seen): (ClientId, &wire::SnapshotReview),
+        (client, review): (ClientId, &wire::SnapshotReview),
         action: DispositionAction,
         snapshots: &[SnapshotId],
     ) -> Result<(), Failure> {
         let batches = snapshots.chunks(limits::MARKS_AT_ONCE);
-        self.send_statements(batches.map(|batch| self.statement((client, seen), action, batch)).collect()).await
+        self.send_statements(batches.map(|batch| self.statement((client, review), action, batch)).collect()).await
     }
 
     /// Forgets snapshots, and declares that all other backups of the client are given up too. The list may be empty.
     #[env::boxed]
     pub async fn give_up_backups(
         &self,
-        (client, seen): (ClientId, &wire::SnapshotReview),
+        (client, review): (ClientId, &wire::SnapshotReview),
         action: DispositionAction,
         snapshots: &[SnapshotId],
     ) -> Result<(), Failure> {
         let batches = snapshots.chunks(limits::MARKS_AT_ONCE);
-        let mut statements: Vec<_> = batches.map(|batch| self.statement((client, seen), action, batch)).collect();
-        let mut last = statements.pop().unwrap_or_else(|| self.statement((client, seen), action, &[]));
+        let mut statements: Vec<_> = batches.map(|batch| self.statement((client, review), action, batch)).collect();
+        let mut last = statements.pop().unwrap_or_else(|| self.statement((client, review), action, &[]));
         last.set_gives_up_all(self.env.clock.now());
         statements.push(last);
         self.send_statements(statements).await
@@ -59,12 +59,12 @@ impl Operator {
     #[env::boxed]
     pub async fn link_replacements(
         &self,
-        (client, seen): (ClientId, &wire::SnapshotReview),
+        (client, review): (ClientId, &wire::SnapshotReview),
         pairs: &[(SnapshotId, SnapshotId)],
     ) -> Result<(), Failure> {
         let mut statements = Vec::new();
         for batch in pairs.chunks(limits::MARKS_AT_ONCE) {
-            let mut statement = self.statement((client, seen), DispositionAction::Forget, &[]);
+            let mut statement = self.statement((client, review), DispositionAction::Forget, &[]);
             statement.set_replacements(batch);
             statements.push(statement);
         }
@@ -77,18 +77,18 @@ impl Operator {
         Ok(self.call(wire::GetVersions {}).await?.active >= Some(cluster_version::REPLACEMENTS))
     }
 
-    /// The statement that follows those in `seen`.
+    /// The statement that follows those in `review`.
     fn statement(
         &self,
-        (client, seen): (ClientId, &wire::SnapshotReview),
+        (client, review): (ClientId, &wire::SnapshotReview),
         action: DispositionAction,
         snapshots: &[SnapshotId],
     ) -> DispositionStatement {
         DispositionStatement {
             cluster: self.cluster,
-            incarnation: seen.incarnation,
+            incarnation: review.incarnation,
             client,
-            number: seen.statements + 1,
+            number: review.statements + 1,
             action,
             snapshots: snapshots.to_vec(),
             more: Default::default(),
@@ -160,7 +160,11 @@ impl Operator {
         let mut attempts = 0;
         loop {
             let wire::PruningStatus { incarnation, storages, .. } = self.pruning().await?;
-            let number = storages.iter().find(|it| it.repository == repository).map_or(0, |it| it.statements) + 1;
+            let number = storages
+                .iter()
+                .find(|storage| storage.repository == repository)
+                .map_or(0, |storage| storage.statements)
+                + 1;
             let cluster = self.cluster;
             let more = Default::default();
             let statement = PruneStatement { cluster, incarnation, repository, number, action, more };

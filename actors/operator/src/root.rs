@@ -32,33 +32,39 @@ impl Operator {
         }
     }
 
-    /// Replaces the root key with `next`. Nodes that learn of it reject `root`. Returns the keyset's number.
+    /// Replaces the root key with `next_root`. Nodes that learn of it reject `root`. Returns the keyset's number.
     #[env::boxed]
-    pub async fn rotate_root(&self, root: &Signer, next: &Signer) -> Result<u64, Failure> {
+    pub async fn rotate_root(&self, root: &Signer, next_root: &Signer) -> Result<u64, Failure> {
         let roster = self.roster().await?;
-        let before = self.applied().await?;
+        let applied_before = self.applied().await?;
         let mut number = roster.record.version().keyset;
-        let was_rotated_by_earlier_attempt = *roster.record.author() == next.public();
+        let was_rotated_by_earlier_attempt = *roster.record.author() == next_root.public();
         if !was_rotated_by_earlier_attempt {
             number += 1;
-            self.hand_over_root(&roster, number, root, next).await?;
+            self.hand_over_root(&roster, number, root, next_root).await?;
         }
 
         // The re-signed domain records may have overwritten a concurrent rotation.
-        for domain in self.wrap_for_admins(next).await? {
+        for domain in self.wrap_for_admins(next_root).await? {
             self.deliver(&domain).await?;
         }
         // Until then only the old key opens a backup of the ledger.
         let is_in_use =
             |payload: &Payload| matches!(payload, Payload::Storage(storage) if !storage.has(StorageFlag::Removed));
         if self.records(Vec::new()).await?.iter().any(|record| is_in_use(record.payload())) {
-            self.wait_for_backup(before).await?;
+            self.wait_for_backup(applied_before).await?;
         }
         Ok(number)
     }
 
-    /// Signs the keyset with this number, which passes from `root` to `next`, and the domains' escrow keys again.
-    async fn hand_over_root(&self, roster: &Roster, number: u64, root: &Signer, next: &Signer) -> Result<(), Failure> {
+    /// Signs the keyset with this number, which passes from `root` to `next_root`, and the domains' escrow keys again.
+    async fn hand_over_root(
+        &self,
+        roster: &Roster,
+        number: u64,
+        root: &Signer,
+        next_root: &Signer,
+    ) -> Result<(), Failure> {
         self.check_root(root)?;
         if self.call(wire::GetVersions {}).await?.active < Some(cluster_version::KEYS_CHANGE) {
             return Err(Failure::invalid("not all orchestrators support root key rotation: upgrade nuthatch on them"));
@@ -71,7 +77,7 @@ impl Operator {
         let mut renewed = Vec::new();
         for domain in records.domains() {
             if let Some(escrow) = domain.verified_escrow(&root.public()) {
-                let payload = Payload::Domain(with_escrow(domain, Some(escrow), next));
+                let payload = Payload::Domain(with_escrow(domain, Some(escrow), next_root));
                 renewed.push(self.sign(Version::first(number), payload));
             }
         }
@@ -79,8 +85,8 @@ impl Operator {
         let mut keyset = roster.keyset.clone();
         // A thief of the old root key may have chosen the release key.
         keyset.set_release_key(None);
-        keyset.follow_root(self.cluster, root, next.public())?;
-        self.sign_keyset(roster, keyset, renewed, next).await?;
+        keyset.follow_root(self.cluster, root, next_root.public())?;
+        self.sign_keyset(roster, keyset, renewed, next_root).await?;
         Ok(())
     }
 
@@ -116,7 +122,8 @@ impl Operator {
         // An orchestrator takes a newer keyset from anybody.
         let adopt = wire::Adopt { keyset: record.signed().clone(), root: self.trust().root, proof: Hash::default() };
         self.call(adopt.clone()).await?;
-        // They may have moved and lost each other, and only an admin can introduce them. `spread` checks the result.
+        // They may have moved and lost each other, and only an admin can introduce them. `replicate_keyset` checks the
+        // result.
         join_all(reached.iter().map(|node| self.ask(node, adopt.clone()))).await;
         self.introduce(&reached).await;
         self.spread(&record).await?;
@@ -144,17 +151,17 @@ impl Operator {
         // The first connection gives the link a roster, and the owner of each address that it was given.
         let hello = || wire::Hello { agent: AGENT.into() };
         self.call(hello()).await?;
-        let asked = self.link.roster().into_iter().map(|node| async move {
+        let calls = self.link.roster().into_iter().map(|node| async move {
             let all = addresses::with_public(&node);
             let peer = self.endpoint.dial(&all, Some(node.key), Pace::Busy, TIMEOUT).await.ok()?;
-            let shown = peer.call(hello(), TIMEOUT).await;
+            let keyset = peer.call(hello(), TIMEOUT).await;
             peer.close();
-            let shown = Record::open(shown.ok()?.keyset?, &self.cluster).ok()?;
-            Some((Orchestrator { address: peer.address().to_owned(), ..node }, shown))
+            let keyset = Record::open(keyset.ok()?.keyset?, &self.cluster).ok()?;
+            Some((Orchestrator { address: peer.address().to_owned(), ..node }, keyset))
         });
-        let (mut reached, shown): (Vec<_>, Vec<_>) = join_all(asked).await.into_iter().flatten().unzip();
+        let (mut reached, keyset): (Vec<_>, Vec<_>) = join_all(calls).await.into_iter().flatten().unzip();
         let mut records = self.trust().records();
-        records.insert_all(shown);
+        records.insert_all(keyset);
         let newest = records.keyset_record().ok_or_else(|| Failure::retry("no orchestrator sent a valid keyset"))?;
         self.link.learn_keyset(newest.signed().clone())?;
 

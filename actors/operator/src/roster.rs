@@ -90,16 +90,16 @@ impl Roster {
         if let [only] = by_id[..] { Some(only) } else { None }
     }
 
-    /// Fails if the others could not commit this removal. `joins` means that a new node replaces it.
-    pub fn check_leave(&self, leaving: &Orchestrator, joins: bool) -> Result<(), Failure> {
+    /// Fails if the others could not commit this removal. `is_replaced` means that a new node replaces it.
+    pub fn check_leave(&self, leaving: &Orchestrator, is_replaced: bool) -> Result<(), Failure> {
         let gone = BTreeSet::from([leaving.id()]);
         let staying: BTreeSet<NodeId> =
             self.keyset.orchestrators.iter().map(Orchestrator::id).filter(|node| !gone.contains(node)).collect();
         let voters = self.voters();
         let answering = self.answering();
         // A newcomer, which answers, makes up for the one that leaves.
-        let voters_after = if joins { &voters } else { &staying };
-        let there = answering.intersection(&voters).filter(|node| !gone.contains(node)).count();
+        let voters_after = if is_replaced { &voters } else { &staying };
+        let available = answering.intersection(&voters).filter(|node| !gone.contains(node)).count();
         if voters::may_leave(&gone, &voters, voters_after, &answering) {
             return Ok(());
         }
@@ -119,7 +119,7 @@ impl Roster {
             )
         };
         Err(Failure::invalid(format!(
-            "without {} only {there} of {} voters would be available, which is not a quorum: nothing was changed; \
+            "without {} only {available} of {} voters would be available, which is not a quorum: nothing was changed; \
              {advice}",
             leaving.name,
             voters.len()
@@ -157,14 +157,14 @@ impl Operator {
     /// Fetches the keyset of an orchestrator that reports a newer one than `known`. Fails if it is not newer after all.
     async fn shown_keyset(&self, node: &Orchestrator, known: &Record) -> Result<Record, Failure> {
         let page = self.ask(node, wire::GetRecords::about(vec![Subject::Keyset])).await?;
-        let shown = page
+        let record = page
             .items
             .into_iter()
             .next()
             .ok_or_else(|| Failure::retry("the orchestrator did not send the keyset that it reported"))?;
-        let shown = self.check_keyset(Record::open(shown, &self.cluster)?)?;
-        if shown.version() > known.version() {
-            Ok(shown)
+        let record = self.check_keyset(Record::open(record, &self.cluster)?)?;
+        if record.version() > known.version() {
+            Ok(record)
         } else {
             Err(Failure::denied(format!("{} reports a newer keyset than it sends", node.name)))
         }
@@ -177,7 +177,7 @@ impl Operator {
     }
 
     /// Makes a waiting node an orchestrator, replacing the one that `replaces` names, if any. It returns once the node
-    /// is adopted; `settled` waits until it votes.
+    /// is adopted; `await_roster_change` waits until it votes.
     #[env::boxed]
     pub async fn add_orchestrator(
         &self,
@@ -187,11 +187,11 @@ impl Operator {
     ) -> Result<Changed, Failure> {
         let roster = self.roster().await?;
         let (newcomer, _) = meet(&self.endpoint, candidate, &self.trust().root).await?;
-        let known = roster.keyset.orchestrators.iter().find(|node| node.key == newcomer.key);
-        let (record, node, replaced) = match known {
+        let existing = roster.keyset.orchestrators.iter().find(|node| node.key == newcomer.key);
+        let (record, node, replaced) = match existing {
             // An earlier attempt came this far.
-            Some(known) => {
-                let at_given_address = Orchestrator { address: newcomer.address.clone(), ..known.clone() };
+            Some(existing) => {
+                let at_given_address = Orchestrator { address: newcomer.address.clone(), ..existing.clone() };
                 (roster.record.clone(), at_given_address, None)
             }
             None => {
@@ -236,20 +236,20 @@ impl Operator {
     /// the log, and the shared secrets are sealed for all.
     #[env::boxed]
     pub async fn settled(&self) -> Result<Roster, Failure> {
-        let give_up = self.env.clock.monotonic() + SETTLE_TIMEOUT;
+        let deadline = self.env.clock.monotonic() + SETTLE_TIMEOUT;
         loop {
-            let missing = match self.roster().await {
+            let reason = match self.roster().await {
                 Ok(roster) => match self.unsettled(&roster).await {
                     Ok(None) => return Ok(roster),
-                    Ok(Some(missing)) => missing,
+                    Ok(Some(reason)) => reason,
                     Err(failure) => failure.message,
                 },
                 Err(failure) if failure.code != Code::Retry => return Err(failure),
                 Err(failure) => failure.message,
             };
-            if self.env.clock.monotonic() >= give_up {
+            if self.env.clock.monotonic() >= deadline {
                 return Err(Failure::retry(format!(
-                    "the new list of orchestrators is signed, but has not fully taken effect yet: {missing}"
+                    "the new list of orchestrators is signed, but has not fully taken effect yet: {reason}"
                 )));
             }
             self.env.clock.sleep(PAUSE).await;
@@ -300,28 +300,24 @@ impl Operator {
             return Ok(None);
         }
         let call = wire::GetRecords { all: true, ..wire::GetRecords::about(subjects.clone()) };
-        let found = self.list_records(None, call).await?;
+        let secret_records = self.list_records(None, call).await?;
         // Any author and version will do.
         let has_box = |node: &Orchestrator, subject: &Subject| {
-            let about = found.iter().filter(|record| record.subject() == *subject);
-            about
-                .filter_map(|record| match record.payload() {
-                    Payload::Secret(secret) => secret.box_for(node.sealing),
-                    _ => None,
-                })
-                .next()
-                .is_some()
+            let mut about = secret_records.iter().filter(|record| record.subject() == *subject);
+            about.any(
+                |record| matches!(record.payload(), Payload::Secret(secret) if secret.box_for(node.sealing).is_some()),
+            )
         };
         let late = keyset.orchestrators.iter().find(|node| !subjects.iter().all(|subject| has_box(node, subject)));
         Ok(late.map(|node| format!("{} has not received all shared secrets", node.name)))
     }
 
-    /// Signs `keyset` under the next number, and submits it together with the records in `with`.
+    /// Signs `keyset` under the next number, and submits it together with the records in `other_records`.
     pub(super) async fn sign_keyset(
         &self,
         roster: &Roster,
         keyset: Keyset,
-        with: Vec<SignedRecord>,
+        other_records: Vec<SignedRecord>,
         root: &Signer,
     ) -> Result<Record, Failure> {
         if keyset.later_root() != Some(root.public()) {
@@ -330,7 +326,7 @@ impl Operator {
         let number = roster.record.version().keyset + 1;
         let payload = Payload::Keyset(Keyset { founds: false, ..keyset });
         let record = Record::sign(root, self.cluster, Version::first(number), payload);
-        let records = [record.signed().clone()].into_iter().chain(with).collect();
+        let records = [record.signed().clone()].into_iter().chain(other_records).collect();
         self.call(wire::Submit { records }).await?;
         // A majority has stored it, so this operator refuses older keysets from now on.
         self.link.learn_keyset(record.signed().clone())?;
@@ -358,20 +354,15 @@ impl Operator {
 
     /// Sends the same call to every orchestrator. The answers are in the roster's order.
     pub async fn ask_each<C: wire::Call + Clone>(&self, roster: &Roster, call: C) -> Vec<Result<C::Reply, Failure>> {
-        let asked = roster.nodes.iter().map(|(node, _)| self.ask(node, call.clone()));
-        futures_util::future::join_all(asked).await
+        let calls = roster.nodes.iter().map(|(node, _)| self.ask(node, call.clone()));
+        futures_util::future::join_all(calls).await
     }
 
     /// Rejects a new node that does not support the cluster version.
     async fn check_cluster_version(&self, roster: &Roster, newcomer: &Orchestrator) -> Result<(), Failure> {
         let theirs = self.ask(newcomer, wire::GetVersions {}).await?.levels;
-        let level = self
-            .ask_each(roster, wire::GetVersions {})
-            .await
-            .into_iter()
-            .flatten()
-            .filter_map(|supported| supported.active)
-            .max();
+        let answers = self.ask_each(roster, wire::GetVersions {}).await;
+        let level = answers.into_iter().flatten().filter_map(|supported| supported.active).max();
         match level {
             Some(level) if !theirs.speaks(level) => Err(Failure::invalid(format!(
                 "the cluster version is {level}, but the program at {} supports {theirs}: nothing was changed; \
@@ -387,12 +378,12 @@ impl Operator {
         self.ask_where(node, call, TIMEOUT).await.map(|(_, answer)| answer)
     }
 
-    /// Like `ask`, with a longer timeout for large requests or replies.
+    /// Like `call_node`, with a longer timeout for large requests or replies.
     pub(super) async fn ask_much<C: wire::Call>(&self, node: &Orchestrator, call: C) -> Result<C::Reply, Failure> {
         self.ask_where(node, call, BULK_TIMEOUT).await.map(|(_, answer)| answer)
     }
 
-    /// Like `ask`, and also returns the address that answered.
+    /// Like `call_node`, and also returns the address that answered.
     async fn ask_where<C: wire::Call>(
         &self,
         node: &Orchestrator,
@@ -443,13 +434,13 @@ fn check_newcomer(roster: &Roster, newcomer: &Orchestrator, replaced: Option<&Or
 fn check_majority(roster: &Roster) -> Result<(), Failure> {
     let voters = roster.voters();
     let answering = roster.answering();
-    let there = voters.intersection(&answering).count();
-    if there > voters.len() / 2 {
+    let available = voters.intersection(&answering).count();
+    if available > voters.len() / 2 {
         return Ok(());
     }
     Err(Failure::retry(format!(
-        "only {there} of {} orchestrators respond: adding one needs a quorum of the existing orchestrators, so start \
-         the others first",
+        "only {available} of {} orchestrators respond: adding one needs a quorum of the existing orchestrators, so \
+         start the others first",
         voters.len()
     )))
 }

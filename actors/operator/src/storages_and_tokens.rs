@@ -106,12 +106,12 @@ impl Operator {
         let roster = self.roster().await?;
         let token = self.trust().token(self.env.rng.array());
         let enrollment_secret: [u8; 32] = self.env.rng.array();
-        let shown = match self.known_to_most(&roster, vec![Subject::Policies]).await {
-            Ok(shown) => shown,
+        let policy_records = match self.known_to_most(&roster, vec![Subject::Policies]).await {
+            Ok(policy_records) => policy_records,
             // A token can be made where no majority answers.
             Err(_) => self.records(vec![Subject::Policies]).await?,
         };
-        let index = self.verified(shown).await?;
+        let index = self.verified(policy_records).await?;
         let policy_floor = index.winner(&Subject::Policies).map(Record::version);
         let secrets = secrets.with_terms(&PolicyTerms { tags: new.tags.clone(), floor: policy_floor });
         let terms = TokenTerms {
@@ -165,16 +165,17 @@ pub async fn write_marker(
 pub async fn refuse_foreign(env: &Env, storage: &Storage, credential: &StorageCredential) -> Result<(), Failure> {
     let Ok(store) = env.storages.store(storage, credential) else { return Ok(()) };
     match marked(&*store).await {
-        Ok(Ok(found)) if found != storage.repository => Err(foreign(storage, found)),
+        Ok(Ok(marked_id)) if marked_id != storage.repository => Err(foreign(storage, marked_id)),
         _ => Ok(()),
     }
 }
 
-fn foreign(storage: &Storage, found: RepositoryId) -> Failure {
+fn foreign(storage: &Storage, marked_id: RepositoryId) -> Failure {
     let Storage { name, repository, bucket, prefix, .. } = storage;
     Failure::invalid(format!(
-        "{bucket}/{prefix} holds repository {found}, and the storage {name:?} is {repository}: check that the right \
-         disk is mounted, and that endpoint, bucket and prefix are right. To add that repository, give it another name"
+        "{bucket}/{prefix} holds repository {marked_id}, and the storage {name:?} is {repository}: check that the \
+         right disk is mounted, and that endpoint, bucket and prefix are right. To add that repository, give it \
+         another name"
     ))
 }
 
@@ -248,9 +249,9 @@ async fn write_marker_once(
                 written.map_err(unusable)?;
             }
         }
-        found => drop(found.map_err(unusable)?),
+        marked_id => drop(marked_id.map_err(unusable)?),
     }
-    let found = match marked(store).await? {
+    let marked_id = match marked(store).await? {
         Err(failure) if is_refused => {
             return Err(Failure::retry(format!(
                 "{failure}, although the storage reports that the marker already exists: try again"
@@ -265,14 +266,14 @@ async fn write_marker_once(
                 ),
             ));
         }
-        found => found?,
+        marked_id => marked_id?,
     };
     match expect {
-        _ if found == *repository => Ok(found),
-        Expect::Another => Ok(found),
+        _ if marked_id == *repository => Ok(marked_id),
+        Expect::Another => Ok(marked_id),
         Expect::Nothing => Err(Failure::invalid(format!(
-            "{bucket}/{prefix} already holds repository {found}: choose another prefix, or add --adopt to use it"
+            "{bucket}/{prefix} already holds repository {marked_id}: choose another prefix, or add --adopt to use it"
         ))),
-        Expect::Itself | Expect::ItselfOrNothing => Err(foreign(storage, found)),
+        Expect::Itself | Expect::ItselfOrNothing => Err(foreign(storage, marked_id)),
     }
 }

@@ -1,7 +1,7 @@
 //! Asks every orchestrator about itself, and runs the cluster's health checks on the answers.
 //!
-//! Invariant: no step needs a quorum, and the checks are repeated only while they can end within `BUDGET`. `status`
-//! therefore answers within ten seconds in any partition.
+//! Invariant: no step needs a quorum, and the checks are repeated only while they can end within `TIME_BUDGET`.
+//! `status` therefore answers within ten seconds in any partition.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use protocol::{failure::Failure, wire};
 
 use super::{Operator, PAUSE, Roster};
 
-/// How often the checks run while a finding may be transient. With the pause, this outlasts an election.
+/// How often the checks run while a finding may be transient. With the delays, this outlasts an election.
 const ATTEMPTS: u32 = 6;
 /// It leaves time for a last round that is slower than the others, and for the list of machines.
 const BUDGET: Duration = Duration::from_secs(6);

@@ -19,8 +19,9 @@ use protocol::{
 
 use super::{INCARNATIONS_LATER_MAX, Remains, objects};
 
-/// Reads a backup, unless its keyset is older than `keyset_floor` or its author is in `behind`, the orchestrators known
-/// to have only outdated backups. Unreadable volumes are remembered, and backups that need them are skipped.
+/// Reads a backup, unless its keyset is older than `keyset_floor` or its author is in `outdated_authors`, the
+/// orchestrators known to have only outdated backups. Unreadable volumes are remembered, and backups that need them are
+/// skipped.
 ///
 /// Fails with `Denied` if this program is too old or the root key was replaced. No older backup may be used then.
 #[env::boxed]
@@ -30,7 +31,7 @@ pub async fn read(
     clock: &dyn Clock,
     (cluster, root): (&ClusterId, &Signer),
     keyset_floor: u64,
-    behind: &BTreeSet<PublicKey>,
+    outdated_authors: &BTreeSet<PublicKey>,
     unreadable: &mut BTreeSet<ObjectName>,
 ) -> Result<Option<(PublicKey, Remains)>, Failure> {
     let cluster = *cluster;
@@ -40,12 +41,12 @@ pub async fn read(
     let is_own_name = |given: ObjectName| given == name(head.incarnation, head.applied, given.hash);
     let backup = objects::named(path).filter(|given| is_own_name(*given));
     let backup = backup.ok_or_else(|| Failure::corrupt("its object name does not match its signed header"))?;
-    let named = Record::open(head.keyset.clone(), &cluster)?;
-    let number = named.version().keyset;
-    if behind.contains(&author) || number < keyset_floor {
+    let head_keyset = Record::open(head.keyset.clone(), &cluster)?;
+    let number = head_keyset.version().keyset;
+    if outdated_authors.contains(&author) || number < keyset_floor {
         return Ok(None);
     }
-    check_head(&head, &named, &root.public(), path, backup)?;
+    check_head(&head, &head_keyset, &root.public(), path, backup)?;
 
     let mut records = RecordSet::new(cluster, root.public());
     let Contents { kept, secrets, parts } =
@@ -56,8 +57,8 @@ pub async fn read(
     }
     records.insert_all(kept);
 
-    let fits = |(id, secret): (&SecretId, &Committed)| records.commitment(id) == Some(secret.hash(id));
-    if !secrets.iter().all(fits) {
+    let matches_commitment = |(id, secret): (&SecretId, &Committed)| records.commitment(id) == Some(secret.hash(id));
+    if !secrets.iter().all(matches_commitment) {
         return Err(Failure::corrupt("a secret in it does not match the hash that an admin signed"));
     }
     let keyset = records.keyset().map(|(number, keyset)| (number, keyset.clone()));
@@ -74,7 +75,7 @@ pub async fn read(
     let slots = locations.map(|location| (location.storage.repository, location.slot));
     let location_states =
         slots.map(|(repository, slot)| ((repository, slot), ledger.location_state(&repository, slot))).collect();
-    let remains = Remains {
+    let recovered = Remains {
         at: head.at,
         backup,
         author: writer.map(|node| node.name.clone()).unwrap_or_default(),
@@ -103,7 +104,7 @@ pub async fn read(
         secrets,
         items: ledger.items().collect(),
     };
-    Ok(Some((author, remains)))
+    Ok(Some((author, recovered)))
 }
 
 /// Fails if this program or this root key cannot use a backup. `keyset` is the record in its head.

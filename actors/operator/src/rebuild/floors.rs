@@ -27,8 +27,8 @@ pub async fn adjust(
 ) -> Result<(), Failure> {
     for domain in domains {
         if !covered.is_empty() {
-            let recorded = purged(store, domain).await.map_err(unusable)?.unwrap_or_default();
-            covered.retain(|(_, name)| !recorded.contains(&SnapshotId(name.hash.0)));
+            let purged_ids = purged(store, domain).await.map_err(unusable)?.unwrap_or_default();
+            covered.retain(|(_, name)| !purged_ids.contains(&SnapshotId(name.hash.0)));
         }
     }
 

@@ -30,17 +30,19 @@ pub async fn adjust(
     let listed = store.list("client").await.map_err(unusable)?;
     let commits =
         listed.into_iter().filter_map(|(path, _)| path.parse::<ObjectKey>().ok()).map(|key| key.name).collect();
-    let mut recorded = BTreeSet::new();
+    let mut purged_ids = BTreeSet::new();
     for domain in domains {
-        recorded.extend(purged(store, domain).await.map_err(unusable)?.unwrap_or_default());
+        purged_ids.extend(purged(store, domain).await.map_err(unusable)?.unwrap_or_default());
     }
-    list_fallbacks(repository, &commits, &recorded, items);
-    let absent = change_dispositions(repository, &commits, &recorded, items);
+    list_fallbacks(repository, &commits, &purged_ids, items);
+    let absent = change_dispositions(repository, &commits, &purged_ids, items);
     for domain in domains.iter().copied() {
         let segments = names(store, &format!("domain/{domain}/index")).await?;
         let indexed = indexed(items, (repository, domain));
         // Snapshots that are listed again may need packs that a prune had taken out of the index.
-        if !indexed.is_subset(&segments) || !indexed.is_empty() && !absent.is_empty() {
+        let may_need_pruned_packs = !indexed.is_empty() && !absent.is_empty();
+        let lacks_segments = !indexed.is_subset(&segments);
+        if lacks_segments || may_need_pruned_packs {
             pruned::apply((repository, domain), &BTreeSet::new(), &segments, items);
             items.push(Item::Pruned { repository, domain, reindex: true });
         }
@@ -104,7 +106,8 @@ pub(super) fn listed_originals(items: &[Item]) -> Vec<SnapshotRecord> {
         is_rewrite.then_some(original)
     };
     let listed = snapshots.records.iter().filter_map(original_of).filter(|original| snapshots.is_listed(original));
-    let by_position: BTreeMap<Position, &SnapshotRecord> = listed.map(|it| (position_of(it), it)).collect();
+    let by_position: BTreeMap<Position, &SnapshotRecord> =
+        listed.map(|snapshot| (position_of(snapshot), snapshot)).collect();
     by_position.into_values().cloned().collect()
 }
 
@@ -113,14 +116,14 @@ pub(super) fn listed_originals(items: &[Item]) -> Vec<SnapshotRecord> {
 fn list_fallbacks(
     repository: RepositoryId,
     commits: &BTreeSet<ObjectName>,
-    recorded: &BTreeSet<SnapshotId>,
+    purged_ids: &BTreeSet<SnapshotId>,
     items: &mut Vec<Item>,
 ) {
     let mut snapshots = Snapshots::of(items);
     snapshots.records.retain(|snapshot| snapshot.repository == repository);
     let is_listed = |snapshot: &SnapshotRecord| snapshots.is_listed(snapshot);
     let is_stored =
-        |snapshot: &SnapshotRecord| commits.contains(&snapshot.commit.object) && !recorded.contains(&snapshot.id);
+        |snapshot: &SnapshotRecord| commits.contains(&snapshot.commit.object) && !purged_ids.contains(&snapshot.id);
     let mut revived = BTreeMap::new();
     for Fallback { original, replacement } in fallbacks(&snapshots.records, &is_listed, &is_stored) {
         revived.insert(position_of(original), snapshots.dispositions.get(&position_of(replacement)).copied());
@@ -130,6 +133,7 @@ fn list_fallbacks(
         let Item::Disposition { client, repository, sequence, disposition } = item else { return true };
         match revived.get(&(*client, *repository, *sequence)) {
             Some(Some(pin)) => *disposition = *pin,
+            // The replacement has no pin, and a snapshot without a disposition is listed.
             Some(None) => return false,
             None => {}
         }
@@ -154,7 +158,7 @@ fn indexed(items: &[Item], scope: (RepositoryId, DomainId)) -> BTreeSet<ObjectNa
 fn change_dispositions(
     repository: RepositoryId,
     commits: &BTreeSet<ObjectName>,
-    recorded: &BTreeSet<SnapshotId>,
+    purged_ids: &BTreeSet<SnapshotId>,
     items: &mut Vec<Item>,
 ) -> Vec<SnapshotRecord> {
     let position = |snapshot: &SnapshotRecord| (snapshot.client, snapshot.commit.sequence);
@@ -167,12 +171,14 @@ fn change_dispositions(
             Item::Snapshot(snapshot) if snapshot.repository == repository => {
                 if !commits.contains(&snapshot.commit.object) {
                     absent.push(snapshot.clone());
-                } else if !recorded.contains(&snapshot.id) {
+                } else if !purged_ids.contains(&snapshot.id) {
                     restorable.insert(position(snapshot));
                 }
             }
-            Item::Disposition { client, repository: of, sequence, disposition } if *of == repository => {
-                forgotten.extend(disposition.forgotten().map(|_| (*client, *sequence)));
+            Item::Disposition { client, repository: stored_in, sequence, disposition } if *stored_in == repository => {
+                if disposition.forgotten().is_some() {
+                    forgotten.insert((*client, *sequence));
+                }
                 if disposition.is_purged() {
                     purged.insert((*client, *sequence));
                 }
@@ -185,8 +191,9 @@ fn change_dispositions(
     let lagging_clients: BTreeSet<ClientId> =
         absent_positions.difference(&forgotten).map(|(client, _)| *client).collect();
     items.retain(|item| match item {
-        Item::Disposition { client, repository: of, sequence, disposition } if *of == repository => {
-            let is_expired = disposition.forgotten().is_some_and(|it| matches!(it.by, ForgottenBy::Policy(_)));
+        Item::Disposition { client, repository: stored_in, sequence, disposition } if *stored_in == repository => {
+            let is_expired =
+                disposition.forgotten().is_some_and(|details| matches!(details.by, ForgottenBy::Policy(_)));
             let is_listed_again =
                 is_expired && lagging_clients.contains(client) && restorable.contains(&(*client, *sequence));
             !is_listed_again && !absent_positions.contains(&(*client, *sequence))

@@ -30,51 +30,51 @@ pub enum Found {
 #[env::boxed]
 pub async fn probe(
     env: &Env,
-    known: &Storage,
-    named: &Storage,
+    recorded: &Storage,
+    given: &Storage,
     credentials: &[&StorageCredential],
     is_marked: bool,
 ) -> Found {
     // The cluster will use this directory's objects, whatever answers at the recorded address.
-    if is_directory(named) {
+    if is_directory(given) {
         return Found::Moved;
     }
-    let mut answered = false;
+    let mut has_answered = false;
     for _ in 0..ATTEMPTS {
         for credential in credentials {
-            let Ok(store) = env.storages.store(known, credential) else { continue };
+            let Ok(store) = env.storages.store(recorded, credential) else { continue };
             match store.get(MARKER, limits::MARKER_BYTES_MAX).await {
-                Ok(marker) if marker::decode(&marker).is_ok_and(|found| found == known.repository) => {
+                Ok(marker) if marker::decode(&marker).is_ok_and(|repository| repository == recorded.repository) => {
                     return Found::There(store, (*credential).clone());
                 }
-                Ok(_) | Err(StoreError::NotFound { .. }) => answered = true,
+                Ok(_) | Err(StoreError::NotFound { .. }) => has_answered = true,
                 Err(_) => {}
             }
         }
-        if answered && is_marked {
+        if has_answered && is_marked {
             return Found::Moved;
         }
     }
     // A local endpoint means a tunnel, or that this machine hosts the storage.
-    if is_local(&named.endpoint) && !is_local(&known.endpoint) { Found::Hidden } else { Found::Moved }
+    if is_local(&given.endpoint) && !is_local(&recorded.endpoint) { Found::Hidden } else { Found::Moved }
 }
 
-/// Returns the known storage with the `named` one's CA, if that CA now verifies the server at the known address. If the
-/// operator gave no CA, the known one stays for as long as it works, because other machines may need it.
+/// Returns the recorded storage with the `given` one's CA, if that CA now verifies the server at the known address. If
+/// the operator gave no CA, the known one stays for as long as it works, because other machines may need it.
 pub async fn with_new_ca(
     env: &Env,
-    known: &Storage,
-    named: &Storage,
+    recorded: &Storage,
+    given: &Storage,
     credential: &StorageCredential,
 ) -> Option<Storage> {
-    if known.ca_certificates == named.ca_certificates
-        || !known.endpoint.starts_with("https://")
-        || named.ca_certificates.is_empty() && answers(env, known, credential).await
-    {
+    if recorded.ca_certificates == given.ca_certificates || !recorded.endpoint.starts_with("https://") {
         return None;
     }
-    let renewed = Storage { ca_certificates: named.ca_certificates.clone(), ..known.clone() };
-    (is_same(known, named) || answers(env, &renewed, credential).await).then_some(renewed)
+    if given.ca_certificates.is_empty() && answers(env, recorded, credential).await {
+        return None;
+    }
+    let renewed = Storage { ca_certificates: given.ca_certificates.clone(), ..recorded.clone() };
+    (is_same(recorded, given) || answers(env, &renewed, credential).await).then_some(renewed)
 }
 
 /// Whether a storage answers a request for its marker.
@@ -117,12 +117,12 @@ pub fn is_local(endpoint: &str) -> bool {
 /// Returns the repository of the one storage that has this name or this id.
 pub(super) fn named(all: &[Storage], text: &str) -> Result<RepositoryId, Failure> {
     let is_meant = |storage: &&Storage| storage.name == text || storage.repository.to_string() == text;
-    let found: Vec<RepositoryId> = all.iter().filter(is_meant).map(|storage| storage.repository).collect();
-    match found[..] {
+    let matching: Vec<RepositoryId> = all.iter().filter(is_meant).map(|storage| storage.repository).collect();
+    match matching[..] {
         [one] => Ok(one),
         [] => Err(Failure::not_found(format!("the ledger backup has no storage or copy named {text:?}"))),
         _ => {
-            let ids: Vec<String> = found.iter().map(ToString::to_string).collect();
+            let ids: Vec<String> = matching.iter().map(ToString::to_string).collect();
             Err(Failure::invalid(format!("{text:?} matches {} storages: give an id ({})", ids.len(), ids.join(", "))))
         }
     }

@@ -8,6 +8,7 @@
 mod backup;
 mod floors;
 mod lagging;
+mod later_commits;
 mod location;
 mod new_cluster;
 mod objects;
@@ -16,7 +17,7 @@ mod promotion;
 mod pruned;
 mod relocation;
 mod rollback;
-mod roots;
+
 mod search;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -129,68 +130,71 @@ pub struct Rebuilt {
 }
 
 impl Remains {
-    /// Reads the ledger backup, and later commits in all storages except those in `without`. `known` is the operator's
-    /// knowledge of the cluster. Nothing is written.
+    /// Reads the ledger backup, and later commits in all storages except those in `exclusions`. `trust` is the
+    /// operator's knowledge of the cluster. Nothing is written.
     #[env::boxed]
     pub async fn read(
         env: &Env,
         storage: &Storage,
         credential: &StorageCredential,
         root: &Signer,
-        without: &Without,
-        known: &Trust,
+        exclusions: &Without,
+        trust: &Trust,
     ) -> Result<Self, Failure> {
         let store = env.storages.store(storage, credential).map_err(unusable)?;
-        let Search { heads, found, mut skipped } = Search::of(env, &*store, root, without, known).await?;
-        let mut remains = found.ok_or_else(|| no_backup(storage, skipped.first()))?;
-        remains.raise_incarnation(&heads);
+        let Search { heads, found: newest, mut skipped } = Search::of(env, &*store, root, exclusions, trust).await?;
+        let mut recovered = newest.ok_or_else(|| no_backup(storage, skipped.first()))?;
+        recovered.raise_incarnation(&heads);
         let marker = read_marker(env, &*store).await?;
-        let repository = remains.identify(storage, marker)?;
+        let repository = recovered.identify(storage, marker)?;
 
         let backups = Backups { store: &*store, repository, heads: &heads };
-        if let Some(later) = Box::pin(backups.after_rollback(env, &remains, (&known.cluster(), root), without)).await? {
-            remains.replace_backup(later);
-            remains.was_rolled_back = true;
+        if let Some(later) =
+            Box::pin(backups.after_rollback(env, &recovered, (&trust.cluster(), root), exclusions)).await?
+        {
+            recovered.replace_backup(later);
+            recovered.was_rolled_back = true;
         }
-        let mut survey = Survey::new(env, repository, (storage, credential), without);
-        Box::pin(survey.take_newest_backup(&mut remains, root, known)).await?;
-        let all = remains.storages();
-        let locations = survey.left_out(&remains)?;
+        let mut comparison = Survey::new(env, repository, (storage, credential), exclusions);
+        Box::pin(comparison.take_newest_backup(&mut recovered, root, trust)).await?;
+        let storages = recovered.storages();
+        let locations = comparison.left_out(&recovered)?;
+        // A name in `exclusions` that is not a location of this storage must be that of another storage.
         let names =
-            without.storages.iter().filter(|name| locations.iter().all(|location| location.storage.name != **name));
-        let left_out: Vec<_> = names.map(|name| location::named(&all, name)).collect::<Result<_, _>>()?;
+            exclusions.storages.iter().filter(|name| locations.iter().all(|location| location.storage.name != **name));
+        let left_out: Vec<_> = names.map(|name| location::named(&storages, name)).collect::<Result<_, _>>()?;
         let is_left_out = |other: &Storage| left_out.contains(&other.repository);
         let is_other = |other: &Storage| other.repository != repository && !is_left_out(other);
-        if let Some(newer_skipped) = remains.search_other_storages(env, is_other, root, without, known).await? {
+        if let Some(newer_skipped) = recovered.search_other_storages(env, is_other, root, exclusions, trust).await? {
             skipped = newer_skipped;
         }
-        remains.skipped = skipped;
-        remains.repository = repository;
-        let last = remains.incarnation.saturating_add(INCARNATIONS_LATER_MAX);
-        for other in remains.storages().into_iter().filter(|other| !is_left_out(other)) {
+        recovered.skipped = skipped;
+        recovered.repository = repository;
+        let incarnation_max = recovered.incarnation.saturating_add(INCARNATIONS_LATER_MAX);
+        for other in recovered.storages().into_iter().filter(|other| !is_left_out(other)) {
             let store = if other.repository == repository {
-                remains.promoted = remains.promote(&other, (storage, credential), env.clock.now())?;
-                let record = remains.promoted.clone().unwrap_or_else(|| other.clone());
-                remains.find(env, &record, (storage, credential)).await.unwrap_or_else(|| store.clone())
+                recovered.promoted = recovered.promote(&other, (storage, credential), env.clock.now())?;
+                let record = recovered.promoted.clone().unwrap_or_else(|| other.clone());
+                recovered.find(env, &record, (storage, credential)).await.unwrap_or_else(|| store.clone())
             } else {
-                remains.store(env, &other)?
+                recovered.store(env, &other)?
             };
-            remains.reconcile(env, &*store, &other, last).await?;
+            recovered.reconcile(env, &*store, &other, incarnation_max).await?;
         }
 
-        remains.left_out = survey.left_out(&remains)?;
-        remains.others = Box::pin(survey.compare(&remains)).await?;
-        if remains.items.iter().any(Item::is_about_retention) {
-            remains.level = remains.level.max(cluster_version::RETENTION);
+        recovered.left_out = comparison.left_out(&recovered)?;
+        recovered.others = Box::pin(comparison.compare(&recovered)).await?;
+        // The items that were added above may need a higher cluster version than the lost log had.
+        if recovered.items.iter().any(Item::is_about_retention) {
+            recovered.level = recovered.level.max(cluster_version::RETENTION);
         }
-        if remains.items.iter().any(Item::is_imported_snapshot) {
-            remains.level = remains.level.max(cluster_version::HISTORY);
+        if recovered.items.iter().any(Item::is_imported_snapshot) {
+            recovered.level = recovered.level.max(cluster_version::HISTORY);
         }
-        remains.incarnation = remains
-            .incarnation
-            .checked_add(1)
-            .ok_or_else(|| Failure::internal("this ledger has been rebuilt too many times"))?;
-        Ok(remains)
+        let next_incarnation = recovered.incarnation.checked_add(1);
+        recovered.incarnation =
+            next_incarnation.ok_or_else(|| Failure::internal("this ledger has been rebuilt too many times"))?;
+        Ok(recovered)
     }
 
     /// Raises the incarnation to the highest plausible one in the names of these backups.
@@ -207,16 +211,16 @@ impl Remains {
     fn identify(&mut self, storage: &Storage, marker: Result<RepositoryId, Failure>) -> Result<RepositoryId, Failure> {
         let all = self.storages();
         let failure = match marker {
-            Ok(repository) if all.iter().any(|known| known.repository == repository) => return Ok(repository),
+            Ok(repository) if all.iter().any(|recorded| recorded.repository == repository) => return Ok(repository),
             Ok(_) => Failure::invalid("the storage's marker names a repository that is not in the ledger backup"),
             Err(failure) => failure,
         };
 
         self.is_unmarked = true;
         let is_there = |candidate: &Location| location::is_same(&candidate.storage, storage);
-        let same = all.iter().find(|known| known.locations().iter().any(is_there));
-        let alike = same.or_else(|| all.iter().find(|known| location::is_alike(known, storage)));
-        alike.map(|known| known.repository).ok_or(failure)
+        let same = all.iter().find(|recorded| recorded.locations().iter().any(is_there));
+        let alike = same.or_else(|| all.iter().find(|recorded| location::is_alike(recorded, storage)));
+        alike.map(|recorded| recorded.repository).ok_or(failure)
     }
 
     /// Continues with the newest backup in the storages that `is_other` accepts. The given storage may have been offline
@@ -228,8 +232,8 @@ impl Remains {
         env: &Env,
         is_other: impl Fn(&Storage) -> bool,
         root: &Signer,
-        without: &Without,
-        known: &Trust,
+        exclusions: &Without,
+        trust: &Trust,
     ) -> Result<Option<Vec<String>>, Failure> {
         let mut skipped = None;
         let mut searched: Vec<StorageAccess> = Vec::new();
@@ -239,7 +243,7 @@ impl Remains {
             self.storage_accesses().into_iter().find(|access| is_other(&access.0) && !searched.contains(access))
         {
             searched.push(access.clone());
-            let search = async { Search::of(env, &*self.store(env, &access.0)?, root, without, known).await };
+            let search = async { Search::of(env, &*self.store(env, &access.0)?, root, exclusions, trust).await };
             match search.await {
                 Ok(search) => {
                     if let Some(newer) = search.found.filter(|found| found.age() > self.age()) {
@@ -267,24 +271,25 @@ impl Remains {
         incarnation_max: u32,
     ) -> Result<(), Failure> {
         let repository = storage.repository;
-        let lost = |failure: Failure| lost_too(storage, &failure);
-        let mut roots =
-            roots::find(store, repository, &self.items, &*env.clock, incarnation_max).await.map_err(lost)?;
-        self.incarnation = self.incarnation.max(roots.incarnation);
-        self.later += roots.snapshots;
-        self.unknown.extend(roots.unknown.iter().map(ToString::to_string));
-        self.succeeded.extend(roots.succeeded.iter().cloned());
-        self.damaged.extend_from_slice(&roots.damaged);
-        let covered = std::mem::take(&mut roots.covered);
-        roots.add_to(&mut self.items);
+        let storage_lost = |failure: Failure| lost_too(storage, &failure);
+        let mut later_commits = later_commits::find(store, repository, &self.items, &*env.clock, incarnation_max)
+            .await
+            .map_err(storage_lost)?;
+        self.incarnation = self.incarnation.max(later_commits.incarnation);
+        self.later += later_commits.snapshots;
+        self.unknown.extend(later_commits.unknown.iter().map(ToString::to_string));
+        self.succeeded.extend(later_commits.succeeded.iter().cloned());
+        self.damaged.extend_from_slice(&later_commits.damaged);
+        let covered = std::mem::take(&mut later_commits.covered);
+        later_commits.add_to(&mut self.items);
 
         let domains: Vec<_> = self.records.domains().map(|domain| domain.id).collect();
-        floors::adjust(store, repository, &domains, covered, &mut self.items).await.map_err(lost)?;
+        floors::adjust(store, repository, &domains, covered, &mut self.items).await.map_err(storage_lost)?;
         let is_lagging = self.changed_storage().is_some_and(|changed| changed.repository == repository);
         if is_lagging {
             self.absent = lagging::adjust(store, repository, &domains, &mut self.items).await?;
         }
-        pruned::adjust(store, repository, &domains, &mut self.items).await.map_err(lost)?;
+        pruned::adjust(store, repository, &domains, &mut self.items).await.map_err(storage_lost)?;
         Ok(())
     }
 
@@ -295,8 +300,8 @@ impl Remains {
     }
 
     /// Imports the recovered state into a ledger in memory, as the new orchestrators would.
-    pub fn rehearse(&self, known: &Trust) -> Result<(), Failure> {
-        Ledger::new(known.cluster(), known.root, self.incarnation).check_import(&self.items)
+    pub fn rehearse(&self, trust: &Trust) -> Result<(), Failure> {
+        Ledger::new(trust.cluster(), trust.root, self.incarnation).check_import(&self.items)
     }
 
     /// A sort key that is greater for newer backups.
@@ -316,38 +321,38 @@ impl Remains {
         env.storages.store(other, &credential).map_err(unusable)
     }
 
-    /// Compares the location that the operator gave, `named`, with the recorded one, `known`, and notes a new address,
+    /// Compares the `given` location with the `recorded` one, and notes a new address,
     /// CA or credential in `self`. Returns the recorded location's store if it is elsewhere and still works, and `None`
     /// if the given location is to be read.
     async fn find(
         &mut self,
         env: &Env,
-        known: &Storage,
-        (named, credential): (&Storage, &StorageCredential),
+        recorded: &Storage,
+        (given, credential): (&Storage, &StorageCredential),
     ) -> Option<Arc<dyn ObjectStore>> {
-        let secret = known.secret();
+        let secret = recorded.secret();
         let lost_secret = self.secrets.get(&secret).cloned();
         self.same_credential = lost_secret.as_ref().is_some_and(|lost| lost.secret() == codec::encode(credential));
         let lost_credential =
             lost_secret.and_then(|lost| codec::decode::<StorageCredential>("storage credential", lost.secret()).ok());
         let committed = |credential| Committed::new(env.rng.array(), codec::encode(credential));
-        if !location::is_directory(named) {
-            self.new_ca = location::with_new_ca(env, known, named, credential).await;
+        if !location::is_directory(given) {
+            self.new_ca = location::with_new_ca(env, recorded, given, credential).await;
         }
-        let known = &self.new_ca.clone().unwrap_or_else(|| known.clone());
-        if !location::is_same(known, named) {
+        let recorded = &self.new_ca.clone().unwrap_or_else(|| recorded.clone());
+        if !location::is_same(recorded, given) {
             let credentials: Vec<&StorageCredential> = [credential].into_iter().chain(&lost_credential).collect();
-            match location::probe(env, known, named, &credentials, !self.is_unmarked).await {
+            match location::probe(env, recorded, given, &credentials, !self.is_unmarked).await {
                 Found::There(store, credential) => {
                     self.secrets.insert(secret, committed(&credential));
                     return Some(store);
                 }
                 Found::Hidden => {}
                 Found::Moved => {
-                    let repository = known.repository;
-                    let name = known.name.clone();
-                    let mut moved = Storage { repository, name, more: known.more.clone(), ..named.clone() };
-                    moved.set(StorageFlag::PlainHttp, named.has(StorageFlag::PlainHttp));
+                    let repository = recorded.repository;
+                    let name = recorded.name.clone();
+                    let mut moved = Storage { repository, name, more: recorded.more.clone(), ..given.clone() };
+                    moved.set(StorageFlag::PlainHttp, given.has(StorageFlag::PlainHttp));
                     self.moved = Some(moved);
                     self.new_ca = None;
                 }
@@ -404,7 +409,7 @@ async fn read_marker(env: &Env, store: &dyn ObjectStore) -> Result<Result<Reposi
 
 /// The error for a storage without a usable ledger backup. `skipped` is the reason why its newest one is unusable.
 fn no_backup(storage: &Storage, skipped: Option<&String>) -> Failure {
-    let more = match skipped {
+    let advice = match skipped {
         Some(why) => format!(" The newest cannot be used: {why}."),
         None => " Use --prefix to name the part of the bucket that contains `cluster` and `domain`. If its \
                  objects were deleted, bring them back first with `nuthatch storage undelete --endpoint URL`, \
@@ -413,7 +418,7 @@ fn no_backup(storage: &Storage, skipped: Option<&String>) -> Failure {
             .into(),
     };
     Failure::not_found(format!(
-        "{}/{} holds no readable ledger backup of this cluster.{more}",
+        "{}/{} holds no readable ledger backup of this cluster.{advice}",
         storage.bucket, storage.prefix
     ))
 }

@@ -49,19 +49,21 @@ impl Remains {
         candidates: &[Candidate],
         root: &Signer,
         (admin_seed, admin_name): ([u8; 32], &str),
-        known: &Trust,
+        local_trust: &Trust,
     ) -> Result<Rebuilt, Failure> {
         let addresses: Vec<String> = candidates.iter().map(|candidate| candidate.address.clone()).collect();
         let identity = Identity::of_operator(admin_seed);
         let endpoint = Endpoint::bind(env, &identity, any_port(&addresses), false)?.of_person();
-        let founded = self.adopt(env, &endpoint, candidates, root, (identity.key(), admin_name), known).await;
+        let keyset_number =
+            self.adopt(env, &endpoint, candidates, root, (identity.key(), admin_name), local_trust).await;
         endpoint.close().await;
-        let trust = Trust { later_root: self.keyset.1.later_root(), ..Trust::new(known.root, founded?, addresses) };
+        let trust =
+            Trust { later_root: self.keyset.1.later_root(), ..Trust::new(local_trust.root, keyset_number?, addresses) };
         let operator = Operator::new(env, admin_seed, trust)?;
-        let done = self.fill(&operator, root).await;
+        let roster = self.fill(&operator, root).await;
         let trust = operator.trust();
         operator.close().await;
-        Ok(Rebuilt { roster: done?, trust })
+        Ok(Rebuilt { roster: roster?, trust })
     }
 
     /// The admins' effective records, for import. The keyset and the lost orchestrators' records are left out.
@@ -94,12 +96,12 @@ impl Remains {
         candidates: &[Candidate],
         root: &Signer,
         (admin, admin_name): (PublicKey, &str),
-        known: &Trust,
+        local_trust: &Trust,
     ) -> Result<u64, Failure> {
         let mut orchestrators: Vec<Orchestrator> = Vec::new();
         let mut adopted: Option<Record> = None;
         for candidate in candidates {
-            let (orchestrator, adopted_by) = meet(endpoint, candidate, &known.root).await?;
+            let (orchestrator, adopted_by) = meet(endpoint, candidate, &local_trust.root).await?;
             orchestrators.push(orchestrator);
             adopted = adopted.or(adopted_by);
         }
@@ -108,8 +110,8 @@ impl Remains {
         {
             node.set_public_address(Some(address));
         }
-        let (number, last) = &self.keyset;
-        let mut keyset = Keyset { orchestrators: orchestrators.clone(), founds: true, ..last.clone() };
+        let (number, lost_keyset) = &self.keyset;
+        let mut keyset = Keyset { orchestrators: orchestrators.clone(), founds: true, ..lost_keyset.clone() };
         if keyset.admins.iter().all(|other| other.key != admin) {
             // The lost machine's admin may have the same name.
             let is_taken = keyset.admins.iter().any(|other| other.name == admin_name);
@@ -126,8 +128,8 @@ impl Remains {
                 ));
             }
             None => {
-                let version = Version::first(known.keyset_floor.max(*number) + KEYSETS_SKIPPED + 1);
-                Record::sign(root, known.cluster(), version, Payload::Keyset(keyset))
+                let version = Version::first(local_trust.keyset_floor.max(*number) + KEYSETS_SKIPPED + 1);
+                Record::sign(root, local_trust.cluster(), version, Payload::Keyset(keyset))
             }
         };
         for (node, candidate) in orchestrators.iter().zip(candidates) {
@@ -151,18 +153,18 @@ impl Remains {
         }
         let of_domains = |(id, _): &(&SecretId, &Committed)| matches!(id, SecretId::DomainIndex(_));
         let secrets: Vec<(&SecretId, &Committed)> = self.secrets.iter().filter(of_domains).collect();
-        for some in secrets.chunks(SECRETS_AT_ONCE) {
+        for batch in secrets.chunks(SECRETS_AT_ONCE) {
             let mut sealed = Vec::new();
-            for (id, secret) in some {
+            for (id, secret) in batch {
                 sealed.push(Payload::Secret(operator.seal(**id, secret).await?));
             }
             operator.submit(sealed).await?;
         }
         // This also corrects a different location from an earlier attempt.
-        for known in self.storages() {
+        for recorded in self.storages() {
             let storage = match self.changed_storage() {
-                Some(changed) if changed.repository == known.repository => changed.clone(),
-                _ => known,
+                Some(changed) if changed.repository == recorded.repository => changed.clone(),
+                _ => recorded,
             };
             self.submit_storage(operator, storage).await?;
         }
@@ -205,11 +207,11 @@ impl Remains {
 
     /// Waits until the new log has reached the lost one's cluster version.
     async fn await_cluster_version(&self, operator: &Operator) -> Result<(), Failure> {
-        let give_up = operator.env.clock.monotonic() + VERSION_TIMEOUT;
+        let deadline = operator.env.clock.monotonic() + VERSION_TIMEOUT;
         while self.level >= cluster_version::KEYS_CHANGE
             && operator.call(wire::GetVersions {}).await?.active < Some(self.level)
         {
-            if operator.env.clock.monotonic() >= give_up {
+            if operator.env.clock.monotonic() >= deadline {
                 return Err(Failure::retry(format!(
                     "the new cluster has not reached cluster version {}: all of its orchestrators must be running, \
                      with a nuthatch at least as new as that of the lost ones",
@@ -223,8 +225,8 @@ impl Remains {
 
     /// Whether the import is already complete, because an earlier attempt was interrupted only after it.
     async fn is_done(operator: &Operator) -> Result<bool, Failure> {
-        let seen = operator.call(wire::Inspect {}).await?;
-        Ok(seen.readiness == wire::Readiness::Open && !seen.importing)
+        let inspection = operator.call(wire::Inspect {}).await?;
+        Ok(inspection.readiness == wire::Readiness::Open && !inspection.importing)
     }
 
     /// Starts or resumes the import, and returns the number of items already imported. If an earlier attempt found
@@ -244,8 +246,9 @@ impl Remains {
                         return Ok(charter.items);
                     }
                     probe::sometimes("a rebuild begins in one more incarnation");
-                    let seen = operator.call(wire::Inspect {}).await?;
-                    charter.incarnation = charter.incarnation.max(seen.incarnation).checked_add(1).ok_or(failure)?;
+                    let inspection = operator.call(wire::Inspect {}).await?;
+                    charter.incarnation =
+                        charter.incarnation.max(inspection.incarnation).checked_add(1).ok_or(failure)?;
                 }
                 begun => return begun,
             }
@@ -259,8 +262,8 @@ impl Remains {
         while let Some(rest) = self.items.get(usize::try_from(imported).unwrap_or(usize::MAX)..)
             && !rest.is_empty()
         {
-            let most = if probe::buggify(Point::PieceByPiece) { 1 } else { limits::IMPORT_ITEMS_MAX };
-            let items = fitting(rest, most).to_vec();
+            let items_max = if probe::buggify(Point::PieceByPiece) { 1 } else { limits::IMPORT_ITEMS_MAX };
+            let items = fitting(rest, items_max).to_vec();
             let after = operator.call(wire::Import { from: imported, items }).await?;
             if after <= imported {
                 return Err(Failure::new(
@@ -278,13 +281,13 @@ impl Remains {
 }
 
 /// The longest prefix that fits in one command, with at least one item.
-fn fitting(rest: &[Item], most: usize) -> &[Item] {
+fn fitting(rest: &[Item], items_max: usize) -> &[Item] {
     let mut bytes = 0;
     let fits = |item: &&Item| {
         bytes += codec::encode(*item).len();
         bytes <= IMPORT_BYTES
     };
-    let count = rest.iter().take(most).take_while(fits).count().max(1);
+    let count = rest.iter().take(items_max).take_while(fits).count().max(1);
     rest.get(..count).unwrap_or(rest)
 }
 
@@ -295,13 +298,13 @@ pub async fn survivor(env: &Env, admin_seed: [u8; 32], trust: &Trust) -> Result<
     let probes = trust.addresses.iter().map(|address| async {
         let peer = endpoint.dial(address, None, Pace::Busy, TIMEOUT).await.ok()?;
         let is_running = match peer.call(wire::Inspect {}, TIMEOUT).await {
-            Ok(seen) => seen.readiness == wire::Readiness::Open && !seen.importing,
+            Ok(inspection) => inspection.readiness == wire::Readiness::Open && !inspection.importing,
             // A survivor refuses an operator who has only the root key and is not an admin.
             Err(refusal) if matches!(refusal.code, Code::Denied | Code::Retry) => {
-                let shown = peer.call(wire::Hello { agent: actors_net::AGENT.into() }, TIMEOUT).await;
-                let shown = shown.ok().and_then(|welcome| Record::open(welcome.keyset?, &trust.cluster()).ok());
+                let hello = peer.call(wire::Hello { agent: actors_net::AGENT.into() }, TIMEOUT).await;
+                let hello = hello.ok().and_then(|welcome| Record::open(welcome.keyset?, &trust.cluster()).ok());
                 let omits_caller = |keyset: &Keyset| keyset.admins.iter().all(|admin| admin.key != identity.key());
-                shown.is_some_and(|record| record.keyset_under(&trust.root).is_some_and(omits_caller))
+                hello.is_some_and(|record| record.keyset_under(&trust.root).is_some_and(omits_caller))
             }
             Err(_) => false,
         };

@@ -18,9 +18,8 @@ use protocol::{
 };
 
 use super::{
-    INCARNATIONS_LATER_MAX, Remains, Without, lagging,
+    INCARNATIONS_LATER_MAX, Remains, Without, lagging, later_commits,
     objects::{named, unusable},
-    roots,
     search::Search,
 };
 use crate::{PAUSE, storages_and_tokens::marked};
@@ -39,7 +38,8 @@ pub struct OtherLocation {
     pub was_primary: bool,
     /// The least number of snapshots that it has and that the rebuilt cluster would lack.
     pub newer: usize,
-    /// The reason why it could not be read. `newer` then comes from the ledger backup's record of its last round.
+    /// The reason why it could not be read. `newer_snapshots` then comes from the ledger backup's record of its last
+    /// round.
     pub unreachable: Option<String>,
 }
 
@@ -60,33 +60,33 @@ impl<'a> Survey<'a> {
         env: &'a Env,
         repository: RepositoryId,
         given: (&'a Storage, &'a StorageCredential),
-        without: &'a Without,
+        exclusions: &'a Without,
     ) -> Self {
-        Self { env, repository, given, without, opened: Vec::new() }
+        Self { env, repository, given, without: exclusions, opened: Vec::new() }
     }
 
     /// The number of absent snapshots that a copy could restore according to the ledger backup.
-    fn count_recorded(&self, remains: &Remains, slot: Slot) -> usize {
-        let Some(state) = remains.location_states.get(&(self.repository, slot)) else { return 0 };
+    fn count_recorded(&self, recovered: &Remains, slot: Slot) -> usize {
+        let Some(state) = recovered.location_states.get(&(self.repository, slot)) else { return 0 };
         let holdings = Holdings::of(state);
-        remains.absent.iter().filter(|snapshot| holdings.restorable(snapshot, snapshot.at) == Restorable::Yes).count()
+        recovered.absent.iter().filter(|snapshot| holdings.restorable(snapshot, snapshot.at) == Restorable::Yes).count()
     }
 
     /// Continues with the newest ledger backup in any copy. A disk's may lack the revocations since its last round.
     pub async fn take_newest_backup(
         &mut self,
-        remains: &mut Remains,
+        recovered: &mut Remains,
         root: &Signer,
-        known: &Trust,
+        trust: &Trust,
     ) -> Result<(), Failure> {
-        let primary = self.primary(remains);
-        let incarnation_max = remains.incarnation.saturating_add(INCARNATIONS_LATER_MAX);
-        for (location, opened) in self.open_others(remains).await? {
+        let primary = self.primary(recovered);
+        let incarnation_max = recovered.incarnation.saturating_add(INCARNATIONS_LATER_MAX);
+        for (location, opened) in self.open_others(recovered).await? {
             if Some(location.slot) == primary {
                 continue;
             }
             let Ok(store) = opened else { continue };
-            let search = match Search::of(self.env, &*store, root, self.without, known).await {
+            let search = match Search::of(self.env, &*store, root, self.without, trust).await {
                 Ok(search) => search,
                 Err(failure) => {
                     self.opened.retain(|(other, _)| *other != location);
@@ -97,19 +97,20 @@ impl<'a> Survey<'a> {
             // The new cluster would not write to a copy that has a backup of a later incarnation.
             let incarnations =
                 search.heads.iter().filter_map(|(path, _)| named(path)).map(|name| name.lease.incarnation);
-            remains.incarnation =
-                incarnations.filter(|incarnation| *incarnation <= incarnation_max).fold(remains.incarnation, u32::max);
-            if let Some(newer) = search.found.filter(|found| found.continues(remains)) {
-                remains.replace_backup(newer);
+            recovered.incarnation = incarnations
+                .filter(|incarnation| *incarnation <= incarnation_max)
+                .fold(recovered.incarnation, u32::max);
+            if let Some(newer) = search.found.filter(|found| found.continues(recovered)) {
+                recovered.replace_backup(newer);
             }
         }
         Ok(())
     }
 
     /// The locations that the operator has left out by name.
-    pub fn left_out(&self, remains: &Remains) -> Result<Vec<Location>, Failure> {
-        let source = self.source(remains)?;
-        let mut locations = self.locations(remains);
+    pub fn left_out(&self, recovered: &Remains) -> Result<Vec<Location>, Failure> {
+        let source = self.source(recovered)?;
+        let mut locations = self.locations(recovered);
         locations.retain(|location| self.is_left_out(location));
         match locations.iter().find(|location| Some(location.slot) == source) {
             Some(location) => Err(Failure::invalid(format!(
@@ -121,19 +122,19 @@ impl<'a> Survey<'a> {
     }
 
     /// Counts the snapshots that only the other locations have. The items must be complete by now.
-    pub async fn compare(&mut self, remains: &Remains) -> Result<Vec<OtherLocation>, Failure> {
-        let primary = self.primary(remains);
+    pub async fn compare(&mut self, recovered: &Remains) -> Result<Vec<OtherLocation>, Failure> {
+        let primary = self.primary(recovered);
         let mut others = Vec::new();
-        for (location, opened) in self.open_others(remains).await? {
+        for (location, opened) in self.open_others(recovered).await? {
             let counted = match opened {
-                Ok(store) => self.count_newer(remains, &*store).await,
+                Ok(store) => self.count_newer(recovered, &*store).await,
                 Err(failure) => Err(failure),
             };
             let was_primary = Some(location.slot) == primary;
             let (newer, unreachable) = match counted {
                 Ok(count) => (count, None),
                 Err(failure) if was_primary => (0, Some(failure.message)),
-                Err(failure) => (self.count_recorded(remains, location.slot), Some(failure.message)),
+                Err(failure) => (self.count_recorded(recovered, location.slot), Some(failure.message)),
             };
             others.push(OtherLocation { location, was_primary, newer, unreachable });
         }
@@ -142,32 +143,33 @@ impl<'a> Survey<'a> {
 
     /// Counts the snapshots that `store` has and the rebuilt cluster would lack. Each client that only this location
     /// knows counts as one snapshot.
-    async fn count_newer(&self, remains: &Remains, store: &dyn ObjectStore) -> Result<usize, Failure> {
-        let incarnation_max = remains.incarnation.saturating_add(INCARNATIONS_LATER_MAX);
-        let later = roots::find(store, self.repository, &remains.items, &*self.env.clock, incarnation_max).await?;
-        let new_clients = later.unknown.iter().filter(|client| !remains.unknown.contains(&client.to_string()));
+    async fn count_newer(&self, recovered: &Remains, store: &dyn ObjectStore) -> Result<usize, Failure> {
+        let incarnation_max = recovered.incarnation.saturating_add(INCARNATIONS_LATER_MAX);
+        let later =
+            later_commits::find(store, self.repository, &recovered.items, &*self.env.clock, incarnation_max).await?;
+        let new_clients = later.unknown.iter().filter(|client| !recovered.unknown.contains(&client.to_string()));
 
         let commits = lagging::names(store, "client").await?;
-        let absent = remains.absent.iter().filter(|snapshot| commits.contains(&snapshot.commit.object));
+        let absent = recovered.absent.iter().filter(|snapshot| commits.contains(&snapshot.commit.object));
         Ok(later.snapshots + new_clients.count() + absent.count())
     }
 
     /// Opens the locations other than the given one, except those that are left out.
-    async fn open_others(&mut self, remains: &Remains) -> Result<Vec<(Location, Opened)>, Failure> {
-        let source = self.source(remains)?;
-        let mut others = self.locations(remains);
+    async fn open_others(&mut self, recovered: &Remains) -> Result<Vec<(Location, Opened)>, Failure> {
+        let source = self.source(recovered)?;
+        let mut others = self.locations(recovered);
         others.retain(|location| Some(location.slot) != source && !self.is_left_out(location));
 
         let mut unopened = others.clone();
         unopened.retain(|location| self.opened.iter().all(|(known, _)| known != location));
-        let stores = join_all(unopened.iter().map(|location| self.open(remains, location))).await;
+        let stores = join_all(unopened.iter().map(|location| self.open(recovered, location))).await;
         self.opened.extend(unopened.into_iter().zip(stores));
         Ok(self.opened.iter().filter(|(location, _)| others.contains(location)).cloned().collect())
     }
 
     /// Opens a location with the lost orchestrators' credential, and checks that it holds the repository.
-    async fn open(&self, remains: &Remains, location: &Location) -> Opened {
-        let secret = remains.secrets.get(&location.secret());
+    async fn open(&self, recovered: &Remains, location: &Location) -> Opened {
+        let secret = recovered.secrets.get(&location.secret());
         let secret = secret.ok_or_else(|| Failure::not_found("the ledger backup has no credential for it"))?;
         let credential: StorageCredential = codec::decode("storage credential", secret.secret())?;
         let store = self.env.storages.store(&location.storage, &credential).map_err(unusable)?;
@@ -191,18 +193,18 @@ impl<'a> Survey<'a> {
         self.without.storages.contains(&location.storage.name)
     }
 
-    fn locations(&self, remains: &Remains) -> Vec<Location> {
-        remains.records.storage(&self.repository).map(Storage::locations).unwrap_or_default()
+    fn locations(&self, recovered: &Remains) -> Vec<Location> {
+        recovered.records.storage(&self.repository).map(Storage::locations).unwrap_or_default()
     }
 
-    fn primary(&self, remains: &Remains) -> Option<Slot> {
-        remains.records.storage(&self.repository).map(|storage| storage.primary().slot)
+    fn primary(&self, recovered: &Remains) -> Option<Slot> {
+        recovered.records.storage(&self.repository).map(|storage| storage.primary().slot)
     }
 
     /// The slot of the given location.
-    fn source(&self, remains: &Remains) -> Result<Option<Slot>, Failure> {
-        let Some(storage) = remains.records.storage(&self.repository) else { return Ok(None) };
-        let promoted = remains.promote(storage, self.given, self.env.clock.now())?;
+    fn source(&self, recovered: &Remains) -> Result<Option<Slot>, Failure> {
+        let Some(storage) = recovered.records.storage(&self.repository) else { return Ok(None) };
+        let promoted = recovered.promote(storage, self.given, self.env.clock.now())?;
         Ok(Some(promoted.as_ref().unwrap_or(storage).primary().slot))
     }
 }

@@ -10,27 +10,27 @@ use protocol::{
 use super::{Remains, location};
 
 impl Remains {
-    /// Returns the storage's record with the `named` location as its primary, if that is one of its copies. The old
+    /// Returns the storage's record with the `given` location as its primary, if that is one of its copies. The old
     /// primary is dropped, because it may be in an attacker's hands.
     pub(super) fn promote(
         &self,
-        known: &Storage,
-        (named, credential): (&Storage, &StorageCredential),
+        recorded: &Storage,
+        (given, credential): (&Storage, &StorageCredential),
         now: UnixMillis,
     ) -> Result<Option<Storage>, Failure> {
-        let locations = known.locations();
+        let locations = recorded.locations();
         let encoded = codec::encode(credential);
-        let is_at_address = |candidate: &&Location| location::is_same(&candidate.storage, named);
+        let is_at_address = |candidate: &&Location| location::is_same(&candidate.storage, given);
         let has_credential = |candidate: &&Location| {
             let secret = self.secrets.get(&candidate.secret());
-            location::is_alike(&candidate.storage, named) && secret.is_some_and(|secret| secret.secret() == encoded)
+            location::is_alike(&candidate.storage, given) && secret.is_some_and(|secret| secret.secret() == encoded)
         };
         // A disk carries its credential, and a new server may serve it at any address, even at the old primary's.
         let disk = locations.iter().filter(has_credential).find(|candidate| candidate.settings.is_removable);
-        let found = disk.or(locations.iter().find(is_at_address)).or(locations.iter().find(has_credential));
-        let primary = known.primary().slot;
-        let Some(copy) = found.filter(|found| found.slot != primary) else { return Ok(None) };
-        let mut promoted = known.clone();
+        let matching = disk.or(locations.iter().find(is_at_address)).or(locations.iter().find(has_credential));
+        let primary = recorded.primary().slot;
+        let Some(copy) = matching.filter(|matching| matching.slot != primary) else { return Ok(None) };
+        let mut promoted = recorded.clone();
         promoted.promote(copy.slot, now)?;
         promoted.remove_copy(primary)?;
         Ok(Some(promoted))

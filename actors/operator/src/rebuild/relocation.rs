@@ -31,7 +31,8 @@ impl Remains {
         let mut storage = self.lost_storage()?.clone();
         let old = storage.primary();
         let is_from_copy = self.promoted.is_some();
-        if let Some(read) = self.changed_storage().filter(|_| is_from_copy).map(Storage::primary)
+        if is_from_copy
+            && let Some(read) = self.changed_storage().map(Storage::primary)
             && let Some(mut copy) = storage.location(read.slot)
         {
             // A bucket may have been found at another address, or with another CA.

@@ -26,9 +26,8 @@ use protocol::{
 };
 
 use super::{
-    INCARNATIONS_LATER_MAX, Remains, Without, backup,
+    INCARNATIONS_LATER_MAX, Remains, Without, backup, later_commits,
     objects::{named, unusable},
-    roots,
 };
 
 /// The most heads whose dates are read. They pile up in a storage that refuses deletions.
@@ -62,11 +61,11 @@ impl Backups<'_> {
         env: &Env,
         last: &Remains,
         (cluster, root): (&ClusterId, &Signer),
-        without: &Without,
+        exclusions: &Without,
     ) -> Result<Option<Remains>, Failure> {
         let no_authors = BTreeSet::new();
         let mut unreadable = BTreeSet::new();
-        for path in self.dated_later(env, last, cluster, without).await.into_iter().take(BACKUPS_READ_MAX) {
+        for path in self.dated_later(env, last, cluster, exclusions).await.into_iter().take(BACKUPS_READ_MAX) {
             let floor = last.keyset.0;
             match backup::read(self.store, path, &*env.clock, (cluster, root), floor, &no_authors, &mut unreadable)
                 .await
@@ -83,26 +82,26 @@ impl Backups<'_> {
         Ok(None)
     }
 
-    /// Whether the ledger in `remains` lacks all of `absent` only because it dropped their records. A rolled-back log
+    /// Whether the ledger in `recovered` lacks all of `absent` only because it dropped their records. A rolled-back log
     /// grants leases below the floor again, so for snapshots in this storage a prune record must name them too.
-    async fn has_dropped(&self, remains: &Remains, absent: &BTreeSet<Recovered>) -> Result<bool, Failure> {
-        let Some(mut unconfirmed) = below_floors(&remains.items, self.repository, absent) else { return Ok(false) };
-        let domains: Vec<_> = remains.records.domains().map(|domain| domain.id).collect();
+    async fn has_dropped(&self, recovered: &Remains, absent: &BTreeSet<Recovered>) -> Result<bool, Failure> {
+        let Some(mut unconfirmed) = below_floors(&recovered.items, self.repository, absent) else { return Ok(false) };
+        let domains: Vec<_> = recovered.records.domains().map(|domain| domain.id).collect();
         for domain in domains {
             if !unconfirmed.is_empty() {
-                let recorded = purged(self.store, &domain).await.map_err(unusable)?.unwrap_or_default();
-                unconfirmed.retain(|id| !recorded.contains(id));
+                let purged_ids = purged(self.store, &domain).await.map_err(unusable)?.unwrap_or_default();
+                unconfirmed.retain(|id| !purged_ids.contains(id));
             }
         }
         Ok(unconfirmed.is_empty())
     }
 
     /// The heads that have an earlier name than `last` and a later date, the latest first.
-    async fn dated_later(&self, env: &Env, last: &Remains, cluster: &ClusterId, without: &Without) -> Vec<&str> {
+    async fn dated_later(&self, env: &Env, last: &Remains, cluster: &ClusterId, exclusions: &Without) -> Vec<&str> {
         let is_candidate = |name: ObjectName| {
             name.lease.incarnation == last.backup.lease.incarnation
                 && name.lease < last.backup.lease
-                && !without.backups.contains(&name)
+                && !exclusions.backups.contains(&name)
         };
         let paths = self.heads.iter().rev().map(|(path, _)| path.as_str());
         let paths: Vec<&str> =
@@ -110,9 +109,9 @@ impl Backups<'_> {
         let horizon = env.clock.now().plus_secs(CLOCK_TOLERANCE_SECS);
 
         let mut later = Vec::new();
-        for some in paths.chunks(READS_AT_ONCE) {
-            let dates = join_all(some.iter().map(|path| self.date(path, cluster))).await;
-            for (path, date) in some.iter().zip(dates) {
+        for batch in paths.chunks(READS_AT_ONCE) {
+            let dates = join_all(batch.iter().map(|path| self.date(path, cluster))).await;
+            for (path, date) in batch.iter().zip(dates) {
                 if let Some(date) = date
                     && last.at < date
                     && date <= horizon
@@ -132,9 +131,10 @@ impl Backups<'_> {
 
     /// The clients and snapshots that a rebuild from this backup would have.
     async fn recovered(&self, env: &Env, remains: &Remains) -> Result<BTreeSet<Recovered>, Failure> {
-        let last = remains.incarnation.saturating_add(INCARNATIONS_LATER_MAX);
-        let roots = roots::find(self.store, self.repository, &remains.items, &*env.clock, last).await?;
-        let recovered = remains.items.iter().chain(roots.items()).filter_map(|item| match item {
+        let incarnation_max = remains.incarnation.saturating_add(INCARNATIONS_LATER_MAX);
+        let later_commits =
+            later_commits::find(self.store, self.repository, &remains.items, &*env.clock, incarnation_max).await?;
+        let recovered = remains.items.iter().chain(later_commits.items()).filter_map(|item| match item {
             Item::Client { enrollment, .. } => Some(Recovered::Client(enrollment.client)),
             Item::Snapshot(snapshot) => Some(Recovered::Snapshot {
                 id: snapshot.id,

@@ -35,16 +35,16 @@ impl Search {
         env: &Env,
         store: &dyn ObjectStore,
         root: &Signer,
-        without: &Without,
-        known: &Trust,
+        exclusions: &Without,
+        trust: &Trust,
     ) -> Result<Self, Failure> {
-        let cluster = known.cluster();
-        let keyset_floor = known.keyset_floor;
+        let cluster = trust.cluster();
+        let keyset_floor = trust.keyset_floor;
         let heads = store.list(HEADS).await.map_err(unusable)?;
-        let is_left_out = |path: &str| named(path).is_some_and(|name| without.backups.contains(&name));
+        let is_left_out = |path: &str| named(path).is_some_and(|name| exclusions.backups.contains(&name));
         let mut skipped = Vec::new();
-        let mut found = None;
-        let mut behind = BTreeSet::new();
+        let mut newest = None;
+        let mut outdated_authors = BTreeSet::new();
         let mut unreadable = BTreeSet::new();
         // Prefer the newest keyset, since a removed orchestrator may have left backups with later names. Fall back to
         // any keyset, since the newest may not have been backed up.
@@ -52,18 +52,29 @@ impl Search {
             let mut found_lease = None;
             for (path, _) in heads.iter().rev().filter(|(path, _)| !is_left_out(path)) {
                 let own_lease = named(path).map(|name| name.lease);
-                if found_lease.is_some() && found_lease != own_lease {
+                let is_older_than_found = found_lease.is_some() && found_lease != own_lease;
+                if is_older_than_found {
                     break;
                 }
-                match backup::read(store, path, &*env.clock, (&cluster, root), floor, &behind, &mut unreadable).await {
-                    Ok(Some((author, remains))) => {
-                        if remains.keyset.0 < keyset_floor {
-                            behind.insert(author);
+                match backup::read(
+                    store,
+                    path,
+                    &*env.clock,
+                    (&cluster, root),
+                    floor,
+                    &outdated_authors,
+                    &mut unreadable,
+                )
+                .await
+                {
+                    Ok(Some((author, recovered))) => {
+                        if recovered.keyset.0 < keyset_floor {
+                            outdated_authors.insert(author);
                         } else {
                             // An idle log can have several backups at the same position.
                             found_lease = own_lease;
                         }
-                        found = found.into_iter().chain([remains]).max_by_key(Remains::age);
+                        newest = newest.into_iter().chain([recovered]).max_by_key(Remains::age);
                     }
                     Ok(None) => {}
                     // Do not fall back to an older backup if the storage does not answer now, or if this
@@ -77,10 +88,10 @@ impl Search {
                     }
                 }
             }
-            if found.is_some() {
+            if newest.is_some() {
                 break;
             }
         }
-        Ok(Self { heads, found, skipped })
+        Ok(Self { heads, found: newest, skipped })
     }
 }

@@ -68,17 +68,17 @@ impl Roots {
     }
 }
 
-/// Scans the clients' commits. Names with an incarnation above `last` are ignored.
+/// Scans the clients' commits. Names with an incarnation above `incarnation_max` are ignored.
 #[env::boxed]
 pub async fn find(
     store: &dyn ObjectStore,
     repository: RepositoryId,
     items: &[Item],
     clock: &dyn Clock,
-    last: u32,
+    incarnation_max: u32,
 ) -> Result<Roots, Failure> {
     let mut scan = Scan::new(repository, items);
-    let unrecorded = scan.list_unrecorded(store, last).await?;
+    let unrecorded = scan.list_unrecorded(store, incarnation_max).await?;
     scan.read_commits(store, clock, unrecorded).await?;
     Ok(scan.finish(clock))
 }
@@ -167,7 +167,7 @@ impl<'a> Scan<'a> {
         Ok(unrecorded)
     }
 
-    /// Reads commit objects. Denied reads are retried once after a long pause, in case a setting is being fixed.
+    /// Reads commit objects. Denied reads are retried once after a long delay, in case a setting is being fixed.
     async fn read_commits(
         &mut self,
         store: &dyn ObjectStore,
@@ -243,26 +243,26 @@ impl<'a> Scan<'a> {
 
     /// Turns the candidates that continue each client's chain into items.
     fn finish(self, clock: &dyn Clock) -> Roots {
-        let Self { repository, clients, tips, mut left, candidates, mut roots, .. } = self;
+        let Self { repository, clients, tips, left: mut uncommitted_leases, candidates, roots: mut result, .. } = self;
         for (client, commits) in candidates {
             let tip = tips.get(&client).copied();
             let Some(domain) = clients.get(&client).map(|enrollment| enrollment.domain) else { continue };
             let mut latest = tip.map(|tip| tip.at).unwrap_or_default();
-            for found in after(tip, commits, clock.now()) {
+            for record in after(tip, commits, clock.now()) {
                 let own =
-                    found.commit.segments.iter().map(|name| Item::Own { repository, domain, client, name: *name });
+                    record.commit.segments.iter().map(|name| Item::Own { repository, domain, client, name: *name });
                 let own: Vec<Item> = own.collect();
                 // Uncommitted leases that ended after the backup are unknown.
-                let adopted = left.remove(&client).unwrap_or_default();
+                let adopted = uncommitted_leases.remove(&client).unwrap_or_default();
                 // The client's clock may have been wrong.
-                latest = latest.max(found.at).min(clock.now());
-                roots.items.push(Item::Snapshot(SnapshotRecord { at: latest, adopted, ..found }));
-                roots.items.extend(own);
-                roots.snapshots += 1;
-                roots.gained.insert((client, repository));
+                latest = latest.max(record.at).min(clock.now());
+                result.items.push(Item::Snapshot(SnapshotRecord { at: latest, adopted, ..record }));
+                result.items.extend(own);
+                result.snapshots += 1;
+                result.gained.insert((client, repository));
             }
         }
-        roots
+        result
     }
 }
 
@@ -271,20 +271,20 @@ impl<'a> Scan<'a> {
 fn after(tip: Option<&SnapshotRecord>, mut commits: Vec<SnapshotRecord>, now: UnixMillis) -> Vec<SnapshotRecord> {
     let tip_id = tip.map(|tip| tip.id);
     let tip_sequence = tip.map_or(0, |tip| tip.commit.sequence);
-    commits.retain(|found| tip.is_none_or(|tip| tip.commit.lease != found.commit.lease));
+    commits.retain(|record| tip.is_none_or(|tip| tip.commit.lease != record.commit.lease));
     commits.extend(tip.cloned());
     // A rolled-back ledger grants leases again, so they alone give no order. The cluster's time in a commit is
     // encrypted.
     let sorted = chain::sorted(commits, &Dates { now, ..Dates::default() });
 
     let mut chain: Vec<SnapshotRecord> = Vec::new();
-    for found in sorted.into_iter().rev().take_while(|found| Some(found.id) != tip_id) {
-        let commit = &found.commit;
+    for record in sorted.into_iter().rev().take_while(|record| Some(record.id) != tip_id) {
+        let commit = &record.commit;
         // A client's leases do not overlap. If a later commit builds on an earlier snapshot, the commits in between
         // were never accepted, or only by a ledger that was lost.
         let precedes_next = chain.last().is_none_or(|next| match next.commit.sequence.checked_sub(commit.sequence) {
             None | Some(0) => false,
-            Some(1) => next.commit.previous == Some(found.id),
+            Some(1) => next.commit.previous == Some(record.id),
             Some(_) => true,
         });
         let follows_tip = match commit.sequence.checked_sub(tip_sequence) {
@@ -293,7 +293,7 @@ fn after(tip: Option<&SnapshotRecord>, mut commits: Vec<SnapshotRecord>, now: Un
             Some(gap) => gap <= GAP_MAX,
         };
         if precedes_next && follows_tip {
-            chain.push(found);
+            chain.push(record);
         }
     }
     chain.reverse();
