@@ -106,10 +106,10 @@ pub struct Client {
     isolation: Shared<Option<Vec<SnapshotRecord>>>,
 }
 
-/// A job's resource limits.
+/// The resource limits of a backup, a restore or a verification.
 #[derive(Debug, Clone, Copy)]
 pub struct JobLimits {
-    /// The most memory for data in flight, in bytes. A job also keeps within a share of the machine's memory.
+    /// The most memory for data in flight, in bytes. A run also keeps within a share of the machine's memory.
     pub memory_bytes: usize,
     /// Requests to the storage at the same time, or `None` to find the best number. A policy can bound it.
     pub transfers: Option<usize>,
@@ -157,13 +157,13 @@ impl Client {
     #[env::boxed]
     pub async fn reconnect(env: &Env, address: &str) -> Result<Orchestrator, Failure> {
         let mut client = Self::open(env, Pace::Busy)?;
-        let found = client.link.find(address).await;
-        if found.is_ok() {
+        let orchestrator = client.link.find(address).await;
+        if orchestrator.is_ok() {
             // Try to learn the other addresses. Otherwise the next command does.
             let _ = tokio::time::timeout(configuration::TIMEOUT, client.refresh()).await;
         }
         client.close().await?;
-        found
+        orchestrator
     }
 
     /// This machine's enrollment in the ledger.
@@ -206,42 +206,42 @@ impl Client {
         }
     }
 
-    /// Builds the context for jobs that read a client's snapshots or write this client's.
+    /// Builds the context for operations that read a client's snapshots or write this client's.
     fn context(
         &self,
         configuration: &Configuration,
-        (whose, repository): (&ClientId, &RepositoryId),
+        (owner, repository): (&ClientId, &RepositoryId),
         upload_settings: Option<UploadSettings>,
     ) -> Result<Context, RepoError> {
-        let keys = self.keys_with(configuration, (whose, repository), &self.welcome.index)?;
+        let keys = self.keys_with(configuration, (owner, repository), &self.welcome.index)?;
         let storage = configuration.storage_of(repository)?;
         let ticketed = self.locations.store(storage)?;
         let objects = TicketedObjects::new(&self.env, self.link.clone(), ticketed, storage.repository, upload_settings);
         Ok(Context::new(&self.env, Arc::new(objects.bounded_by(configuration)), Arc::new(keys)))
     }
 
-    fn keys(&self, configuration: &Configuration, whose: &ClientId) -> Result<Keys, RepoError> {
-        self.keys_with(configuration, (whose, &configuration.storage.repository), &self.welcome.index)
+    fn keys(&self, configuration: &Configuration, owner: &ClientId) -> Result<Keys, RepoError> {
+        self.keys_with(configuration, (owner, &configuration.storage.repository), &self.welcome.index)
     }
 
     /// Builds the keys for a client and repository, with additional index keys.
     fn keys_with(
         &self,
         configuration: &Configuration,
-        (whose, repository): (&ClientId, &RepositoryId),
-        more: &IndexKeys,
+        (owner, repository): (&ClientId, &RepositoryId),
+        extra_index_keys: &IndexKeys,
     ) -> Result<Keys, RepoError> {
         let mut index = self.welcome.index.clone();
-        index.add(more);
-        let unknown = || RepoError::invalid(format!("this machine has no keys for client {}", whose.short()));
+        index.add(extra_index_keys);
+        let unknown = || RepoError::invalid(format!("this machine has no keys for client {}", owner.short()));
         let domain = Domain { repository: *repository, ..configuration.domain.clone() };
         let former = self.profile.former_identities();
-        if let Some(author) = self.profile.author(whose) {
+        if let Some(author) = self.profile.author(owner) {
             let stored_key = self.stored_key(configuration, &author)?;
             let keys = Keys::with_former(domain, author, &self.welcome.generations, index, former)?;
             return Ok(keys.with_stored_key(stored_key));
         }
-        let inherited = former.iter().find(|former| former.client == *whose).ok_or_else(unknown)?;
+        let inherited = former.iter().find(|former| former.client == *owner).ok_or_else(unknown)?;
         let mut welcome = self.welcome.clone();
         welcome.index = index;
         Keys::of_former(domain, &welcome, inherited)
@@ -255,14 +255,14 @@ impl Client {
         Ok(())
     }
 
-    /// Long-polls for a changed configuration, and applies it as `refresh` does. Returns whether there was one. Makes
-    /// one attempt; on `Retry` another orchestrator can be tried.
+    /// Long-polls for a changed configuration, and applies it as `refresh_configuration` does. Returns whether there
+    /// was one. Makes one attempt; on `Retry` another orchestrator can be tried.
     pub async fn watch(&mut self) -> Result<bool, Failure> {
         let link = &self.link;
         let this = &*self;
         let watched = link.once(|peer| async move {
-            let news = peer.call(wire::Watch { seen: this.seen }, WATCH_TIMEOUT).await?;
-            news.map(|signed| this.read_answer(signed, Need::Policy)).transpose()
+            let records = peer.call(wire::Watch { seen: this.seen }, WATCH_TIMEOUT).await?;
+            records.map(|signed| this.read_answer(signed, Need::Policy)).transpose()
         });
         let Some((configuration, edition)) = watched.await? else { return Ok(false) };
         self.take_over(&configuration, edition)?;
@@ -285,9 +285,9 @@ impl Client {
     /// Fetches, verifies and applies the configuration and new domain secrets. `need` says whether an unusable policy
     /// is an error.
     async fn configure_for(&mut self, need: Need) -> Result<Configuration, Failure> {
-        let (configuration, edition, index) = self.fetch_configuration(need).await?;
-        if let Some(index) = index {
-            self.welcome.index.add(&index);
+        let (configuration, edition, index_keys) = self.fetch_configuration(need).await?;
+        if let Some(index_keys) = index_keys {
+            self.welcome.index.add(&index_keys);
             configuration.add_generations(
                 self.enrollment.client,
                 &self.profile.identity().sealing(),
@@ -326,7 +326,12 @@ impl Client {
             self.link.learn(&configuration.records)?;
             configuration.policy_failure =
                 self.profile.check_floors(&configuration.versions()).err().or(configuration.policy_failure);
-            configuration.policy_failure.clone().filter(|_| need == Need::Policy).map_or(Ok(()), Err)?;
+            if need == Need::Policy
+                && let Some(failure) = &configuration.policy_failure
+            {
+                return Err(failure.clone());
+            }
+            // The versions now omit a policy that has failed, so this refuses only an older domain or storage.
             self.profile.check_floors(&configuration.versions()).map(|()| (configuration, edition))
         };
         read().map_err(|failure: Failure| Failure::retry(failure.message))

@@ -1,7 +1,7 @@
-//! The stored job of a `recover --to`, which fixes the snapshots that every run of it reads.
+//! The stored state of an unfinished `recover --to`, which fixes the snapshots that every run of it reads.
 //!
-//! Invariant: the client's report names the job for as long as it is stored. That raises a health issue, and keeps the
-//! snapshots from expiring.
+//! Invariant: the client's report names the recovery for as long as it is stored. That raises a health issue, and keeps
+//! the snapshots from expiring.
 
 use env::{Env, run_blocking};
 use protocol::failure::Failure;
@@ -12,21 +12,21 @@ use crate::{
 };
 
 impl RecoveryJob {
-    /// The stored job, if there is one.
+    /// The unfinished recovery, if there is one.
     pub fn load(env: &Env) -> Option<Self> {
         RECOVERY_JOB.load(&*env.disk).flatten()
     }
 }
 
 impl Client {
-    /// Stores the job, and reports it to the orchestrators.
+    /// Stores the recovery, and reports it to the orchestrators.
     #[env::boxed]
-    pub async fn save_recovery_job(&self, job: RecoveryJob) -> Result<(), Failure> {
-        RECOVERY_JOB.save(&self.env, Some(job)).await?;
+    pub async fn save_recovery_job(&self, recovery: RecoveryJob) -> Result<(), Failure> {
+        RECOVERY_JOB.save(&self.env, Some(recovery)).await?;
         self.record_runs().await
     }
 
-    /// Ends the job, and reports that. It also forgets the progress in the job's destination.
+    /// Ends the recovery, and reports that. It also forgets the progress in its destination.
     #[env::boxed]
     pub async fn end_recovery_job(&self) -> Result<(), Failure> {
         RECOVERY_JOB.save(&self.env, None).await?;

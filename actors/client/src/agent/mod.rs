@@ -79,10 +79,10 @@ pub fn is_scheduled(env: &Env) -> bool {
 pub fn agent(env: &Env, settings: AgentSettings) -> Result<(ClientId, Role), Failure> {
     let (_, enrollment, _) = Profile::enrolled(&*env.disk)?;
     let env = env.clone();
-    let measured = env.clone();
+    let metrics_env = env.clone();
     settings.metrics.set("client", move |page| {
-        let jobs = JobRuns::load_all(&measured);
-        measure(&RunLog::load(&measured), Outlook::of_machine(&jobs), page);
+        let jobs = JobRuns::load_all(&metrics_env);
+        measure(&RunLog::load(&metrics_env), Outlook::of_machine(&jobs), page);
         measure_jobs(&jobs, page);
     });
     let start: StartRole = Arc::new(move |supervisor| {
@@ -122,26 +122,33 @@ impl Actor for Agent {
         let client = Client::open(&env, Pace::Idle)?;
         let link = client.link().clone();
         let tasks = Tasks::new();
-        let (policy_sender, news) = watch::channel(None);
+        let (policy_sender, policy_updates) = watch::channel(None);
         let stop = CancellationToken::new();
         let stopped = CancellationToken::new();
-        let scheduler =
-            Scheduler::new(env.clone(), link.clone(), news.clone(), stop.clone(), settings.restore_dir.clone());
-        let working = stopped.clone().drop_guard();
+        let scheduler = Scheduler::new(
+            env.clone(),
+            link.clone(),
+            policy_updates.clone(),
+            stop.clone(),
+            settings.restore_dir.clone(),
+        );
+        let scheduler_guard = stopped.clone().drop_guard();
         let is_scheduled = matches!(settings.duties, AgentDuties::Schedule(_));
         if let Some(listener) = settings.local {
             let user_backup = is_scheduled.then(|| scheduler.user_backup.clone());
             let restore_dir = settings.restore_dir.clone();
-            tasks.spawn(local::Server::new(env.clone(), link.clone(), news, listener, user_backup, restore_dir).run());
+            tasks.spawn(
+                local::Server::new(env.clone(), link.clone(), policy_updates, listener, user_backup, restore_dir).run(),
+            );
         }
-        let end = stop.clone();
-        let has_ended = stopped.clone();
+        let stop_scheduler = stop.clone();
+        let scheduler_stopped = stopped.clone();
         match settings.duties {
             AgentDuties::None => {}
             AgentDuties::Schedule(upgrader) => {
                 tasks.spawn(async move {
                     Box::pin(scheduler.work(upgrader)).await;
-                    drop(working);
+                    drop(scheduler_guard);
                 });
             }
             AgentDuties::Trial(reported) => {
@@ -153,10 +160,10 @@ impl Actor for Agent {
         }
         tasks.spawn(async move {
             tokio::select! {
-                () = follow_configuration(env, client, settings.refresh, &policy_sender) => end.cancel(),
-                () = has_ended.cancelled(), if is_scheduled => {}
+                () = follow_configuration(env, client, settings.refresh, &policy_sender) => stop_scheduler.cancel(),
+                () = scheduler_stopped.cancelled(), if is_scheduled => {}
             }
-            has_ended.cancelled().await;
+            scheduler_stopped.cancelled().await;
             let _ = myself.cast(());
         });
         Ok(State { link, tasks, stop, stopped })
@@ -179,7 +186,7 @@ impl Actor for Agent {
 }
 
 /// Alternates between fetching the configuration and watching it, until this machine's keys are replaced.
-async fn follow_configuration(env: Env, mut client: Client, refresh: Duration, policy_sender: &PolicySender) {
+async fn follow_configuration(env: Env, mut client: Client, refresh_interval: Duration, policy_sender: &PolicySender) {
     let mut was_connected = true;
     while !client.is_replaced() {
         let refreshed = client.refresh().await;
@@ -189,23 +196,25 @@ async fn follow_configuration(env: Env, mut client: Client, refresh: Duration, p
             Err(failure) => tracing::warn!(%failure, "cannot fetch the configuration from the orchestrators"),
         }
         was_connected = client.link().report().connected.is_some();
-        let pause = match refreshed {
+        let delay = match refreshed {
             Ok(()) => {
                 policy_sender.send_replace(client.followed());
-                follow(&env, &mut client, refresh, policy_sender).await
+                follow(&env, &mut client, refresh_interval, policy_sender).await
             }
-            Err(_) => refresh,
+            Err(_) => refresh_interval,
         };
-        env.clock.sleep(pause).await;
+        env.clock.sleep(delay).await;
     }
 }
 
 /// Deposits the key ring now, so that new domain secrets and escrow changes do not wait for the next backup. This also
 /// refetches the configuration. On success, returns the record versions that the deposit reflects.
 async fn deposit(client: &mut Client, policy_sender: &PolicySender) -> Option<(u64, Option<Version>)> {
-    let done = client.deposit().await;
+    let result = client.deposit().await;
     policy_sender.send_replace(client.followed());
-    done.inspect_err(|failure| tracing::debug!(%failure, "cannot deposit the key ring with the orchestrators")).ok()?;
+    result
+        .inspect_err(|failure| tracing::debug!(%failure, "cannot deposit the key ring with the orchestrators"))
+        .ok()?;
     Some(key_record_versions(client))
 }
 
@@ -216,9 +225,9 @@ fn key_record_versions(client: &Client) -> (u64, Option<Version>) {
 }
 
 /// Watches for changes until a call fails. Returns the delay before the next fetch: short if the orchestrator went
-/// offline, and the full `refresh` if it refuses `Watch` or is too old to support it.
-async fn follow(env: &Env, client: &mut Client, refresh: Duration, policy_sender: &PolicySender) -> Duration {
-    let mut deposited = deposit(client, policy_sender).await;
+/// offline, and the full `refresh_interval` if it refuses `Watch` or is too old to support it.
+async fn follow(env: &Env, client: &mut Client, refresh_interval: Duration, policy_sender: &PolicySender) -> Duration {
+    let mut deposited_versions = deposit(client, policy_sender).await;
     let began = env.clock.monotonic();
     loop {
         if client.is_replaced() {
@@ -233,8 +242,8 @@ async fn follow(env: &Env, client: &mut Client, refresh: Duration, policy_sender
                 policy_sender.send_replace(client.followed());
                 // Wait, because the orchestrator is still notifying the other clients.
                 env.clock.sleep(JITTER / 2 + env.rng.jitter(JITTER / 2)).await;
-                if deposited != Some(key_record_versions(client)) {
-                    deposited = deposit(client, policy_sender).await;
+                if deposited_versions != Some(key_record_versions(client)) {
+                    deposited_versions = deposit(client, policy_sender).await;
                 }
             }
             // Watch timeouts are already staggered. Avoid a busy loop if the orchestrator answers immediately.
@@ -244,7 +253,7 @@ async fn follow(env: &Env, client: &mut Client, refresh: Duration, policy_sender
             Err(failure) => {
                 tracing::debug!(%failure, "cannot watch for configuration changes");
                 let may_retry_soon = failure.code == Code::Retry && now - began > JITTER;
-                return if may_retry_soon { env.rng.jitter(JITTER.min(refresh)) } else { refresh };
+                return if may_retry_soon { env.rng.jitter(JITTER.min(refresh_interval)) } else { refresh_interval };
             }
         }
     }

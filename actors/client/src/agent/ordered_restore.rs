@@ -71,15 +71,15 @@ impl From<SelectError> for Refusal {
 }
 
 impl Client {
-    /// Executes an order to restore below `base`. Without that directory, only a granted path is restored.
+    /// Executes an order to restore below `restore_dir`. Without that directory, only a granted path is restored.
     pub(super) async fn restore_ordered(
         &mut self,
         order: &Order,
-        base: Option<&Path>,
+        restore_dir: Option<&Path>,
         cancel: &CancellationToken,
     ) -> Finished {
         let mut finished = Finished::at(self.env.clock.now());
-        if let Err(Refusal(cause, why)) = Box::pin(self.try_restore(order, base, &mut finished, cancel)).await {
+        if let Err(Refusal(cause, why)) = Box::pin(self.try_restore(order, restore_dir, &mut finished, cancel)).await {
             finished.fail(cause, &why);
         }
         finished
@@ -88,15 +88,16 @@ impl Client {
     async fn try_restore(
         &mut self,
         order: &Order,
-        base: Option<&Path>,
+        restore_dir: Option<&Path>,
         finished: &mut Finished,
         cancel: &CancellationToken,
     ) -> Result<(), Refusal> {
         let source = order.restore_source().ok_or_else(|| Refusal(Cause::OTHER, "the order names no path".into()))?;
         let path: PathBuf = Path::new(OsStr::from_bytes(&source.path.0)).components().collect();
         let is_granted = FolderGrant::load(&*self.env.disk).paths().iter().any(|folder| path.starts_with(folder));
-        let base = base.or(is_granted.then_some(Path::new(DEFAULT_RESTORE_DIR)));
-        let base = base.ok_or_else(|| Refusal(Cause::NO_RESTORE_DIRECTORY, "client.restore_dir is not set".into()))?;
+        let restore_dir = restore_dir.or(is_granted.then_some(Path::new(DEFAULT_RESTORE_DIR)));
+        let restore_dir =
+            restore_dir.ok_or_else(|| Refusal(Cause::NO_RESTORE_DIRECTORY, "client.restore_dir is not set".into()))?;
         if self_test::is_required(&*self.env.disk, &self.env.host.name(), self.env.files.system()) {
             return Err(Refusal(Cause::NOT_SELF_TESTED, "`nuthatch self-test` has not passed on this machine".into()));
         }
@@ -111,19 +112,21 @@ impl Client {
         let parts = search.run(self).await;
 
         let env = self.env.clone();
-        let subdirectory = base.join(restore_directory_name(order));
-        let unwritable =
-            |error: io::Error| Refusal(Cause::NOT_RESTORED, format!("cannot restore to {}: {error}", base.display()));
+        let subdirectory = restore_dir.join(restore_directory_name(order));
+        let unwritable = |error: io::Error| {
+            Refusal(Cause::NOT_RESTORED, format!("cannot restore to {}: {error}", restore_dir.display()))
+        };
         let files = env.files.clone();
-        let new = subdirectory.clone();
-        let held = run_blocking(&*env.blocking, move || create_private(&*files, &new)).await.map_err(unwritable)?;
+        let to_create = subdirectory.clone();
+        let private_dir =
+            run_blocking(&*env.blocking, move || create_private(&*files, &to_create)).await.map_err(unwritable)?;
 
         // A restore puts a directory's content directly into the target, and anything else under its own name.
         let copy = subdirectory.join(path.file_name().unwrap_or_default());
         let target = if is_directory { copy.clone() } else { subdirectory };
         let options = Default::default();
-        let means = JobLimits::default();
-        let request = RestoreRequest { snapshot, path: Some(path), target, options, limits: means };
+
+        let request = RestoreRequest { snapshot, path: Some(path), target, options, limits: JobLimits::default() };
         let outcome = self.restore_all(parts.requests(request), Arc::default(), cancel.clone()).await?;
         finished.run.files = outcome.files + outcome.others;
         finished.add_problems(&outcome.problems);
@@ -135,7 +138,7 @@ impl Client {
         }
         tracing::info!(to = ?copy, "restored files on an order");
         let files = env.files.clone();
-        run_blocking(&*env.blocking, move || hand_over(&*files, &*held, &copy)).await.map_err(unwritable)
+        run_blocking(&*env.blocking, move || hand_over(&*files, &*private_dir, &copy)).await.map_err(unwritable)
     }
 
     /// Selects the snapshot, and finds out whether the path is a directory in it.
@@ -174,19 +177,20 @@ impl Client {
 
 /// Creates a directory that only its owner can enter, and the restore directory above it if that is missing.
 fn create_private(files: &dyn Files, path: &Path) -> io::Result<Arc<dyn Directory>> {
-    let base = path.parent().unwrap_or(path);
-    let parent = match files.directory(base) {
+    let restore_dir = path.parent().unwrap_or(path);
+    let parent = match files.directory(restore_dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            let (above, name) = files.open_parent(base)?;
+            let (above, name) = files.open_parent(restore_dir)?;
             let created = above.create_dir(name)?;
             set_access(&*created, BASE_MODE, None)?;
             created
         }
-        found => found?,
+        metadata => metadata?,
     };
     // Anybody else who can write there could swap the new directory for their own.
-    let found = parent.metadata()?;
-    if (found.uid != 0 && Some(found.uid) != files.own_user()) || found.is_shared(|| parent.xattrs()) {
+    let metadata = parent.metadata()?;
+    let has_other_owner = metadata.uid != 0 && Some(metadata.uid) != files.own_user();
+    if has_other_owner || metadata.is_shared(|| parent.xattrs()) {
         return Err(io::Error::other("other users can write to this directory"));
     }
     let created = parent.create_private_dir(Name::last_of(path)?)?;

@@ -81,15 +81,20 @@ impl Client {
         let mut still_suspected = Vec::new();
         for file in self.sample(snapshots, size, &suspected, cancel).await? {
             let path = file.path.to_string_lossy().into_owned();
-            let trial = self.restore_and_compare(&snapshots[file.snapshot], file, cancel).await;
+            let result = self.restore_and_compare(&snapshots[file.snapshot], file, cancel).await;
             // If this fails, the next call empties the directory.
             let _ = self.empty_scratch_directory().await;
-            let trial = trial?;
-            let is_undecided = matches!(trial, Trial::Archived | Trial::Failed(..));
-            if matches!(trial, Trial::OriginalDiffers) || is_undecided && suspected.contains(&path) {
+            let result = result?;
+            let stays_suspected = match result {
+                Trial::Passed => false,
+                Trial::OriginalDiffers => true,
+                // Nothing was compared, so an earlier suspicion stands.
+                Trial::Archived | Trial::Failed(..) => suspected.contains(&path),
+            };
+            if stays_suspected {
                 still_suspected.push(path.clone());
             }
-            match trial {
+            match result {
                 Trial::Passed => restored += 1,
                 Trial::OriginalDiffers => {
                     restored += 1;
@@ -170,15 +175,16 @@ impl Client {
             return Ok(Vec::new());
         }
         let mut chosen = Vec::new();
-        let mut of_jobs: BTreeMap<Option<JobId>, Reservoir> = BTreeMap::new();
+        let mut reservoirs: BTreeMap<Option<JobId>, Reservoir> = BTreeMap::new();
         let rng = self.env.rng.clone();
-        for (number, snapshot) in snapshots.iter().enumerate() {
-            let Reservoir { files: random, seen } = of_jobs.entry(snapshot.commit.series.job()).or_default();
+        for (snapshot_index, snapshot) in snapshots.iter().enumerate() {
+            let Reservoir { files: random, seen } = reservoirs.entry(snapshot.commit.series.job()).or_default();
             let mut visit = |path: &Path, entry: &Entry| {
                 if let What::File { len, .. } = entry.what
                     && entry.flags & LOCKS == 0
                 {
-                    let file = || SampledFile { snapshot: number, path: path.to_owned(), entry: entry.clone(), len };
+                    let file =
+                        || SampledFile { snapshot: snapshot_index, path: path.to_owned(), entry: entry.clone(), len };
                     if suspected.iter().any(|other| *other == path.to_string_lossy()) {
                         chosen.push(file());
                     } else if (1..=size.file_bytes_max).contains(&len) {
@@ -198,7 +204,7 @@ impl Client {
             return Err(RepoError::cancelled());
         }
 
-        for reservoir in of_jobs.into_values() {
+        for reservoir in reservoirs.into_values() {
             let mut bytes_left = size.total_bytes_max;
             for file in reservoir.files {
                 if let Some(left) = bytes_left.checked_sub(file.len) {
@@ -223,17 +229,21 @@ fn compare(files: &dyn Files, copy: &Path, file: &SampledFile) -> io::Result<Com
     let SampledFile { path: original, entry, len: stored_len, .. } = file;
     let read =
         |path: &Path| files.open_parent(path).and_then(|(directory, name)| directory.file(name)).and_then(digest);
-    let (len, restored) = read(copy)?;
+    let (len, restored_hash) = read(copy)?;
     if len != *stored_len {
         return Ok(Comparison::WrongLength);
     }
 
     let times = (entry.attributes.mtime, entry.attributes.ctime);
-    let is_unchanged =
-        || files.stat(original).is_ok_and(|now| (now.mtime, now.ctime) == times && now.usn == entry.usn());
+    let is_unchanged = || {
+        files
+            .stat(original)
+            .is_ok_and(|metadata| (metadata.mtime, metadata.ctime) == times && metadata.usn == entry.usn())
+    };
+    // The timestamps are tested again after the read, because somebody may write to the original meanwhile.
     let differs = !entry.unsettled
         && is_unchanged()
-        && read(original).is_ok_and(|(_, there)| there != restored)
+        && read(original).is_ok_and(|(_, original_hash)| original_hash != restored_hash)
         && is_unchanged();
     Ok(if differs { Comparison::OriginalDiffers } else { Comparison::Same })
 }

@@ -132,8 +132,10 @@ impl Checker<'_> {
 
         if matches!(self.check, Check::Verify(1..)) && has_passed(&finished) {
             for copy in self.log.damaged_copies(storage) {
-                if let Some(failed) = self.check_copy(&copy).await.filter(|it| it.run.failed.is_some()) {
-                    finished = failed;
+                if let Some(of_copy) = self.check_copy(&copy).await
+                    && of_copy.run.failed.is_some()
+                {
+                    finished = of_copy;
                 }
             }
         }

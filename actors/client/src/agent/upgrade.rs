@@ -68,31 +68,34 @@ pub(crate) struct Attempt<'a> {
 
 impl Upgrader {
     /// Records the version that the policy requests, and returns an attempt if one is due.
-    pub(crate) async fn due<'a>(
-        &'a self,
-        env: &'a Env,
-        followed: &Followed,
-        values: &'a Values,
-    ) -> Option<Attempt<'a>> {
-        let own = version_of(AGENT)?;
-        let wanted = values.upgrade_of(&followed.member.client);
+    pub(crate) async fn due<'a>(&'a self, env: &'a Env, policy: &Followed, values: &'a Values) -> Option<Attempt<'a>> {
+        let own_version = version_of(AGENT)?;
+        let wanted = values.upgrade_of(&policy.member.client);
         let is_company_owned =
             || Profile::enrolled(&*env.disk).is_ok_and(|(profile, ..)| profile.consent.ownership == Ownership::Company);
-        let is_other_version = wanted.is_some_and(|wanted| *wanted != own);
+        let is_other_version = wanted.is_some_and(|wanted| *wanted != own_version);
         let is_allowed = is_other_version && self.allowed.unwrap_or_else(is_company_owned);
 
-        let key = followed.release_key;
-        let terms = Hash::of(&codec::encode(&(is_allowed, key, &values.upgrade_from, values.upgrade_timeout)));
-        let delay = values.backups(&followed.member.client, env.host.time_zone()).delay();
+        let release_key = policy.release_key;
+        let terms = Hash::of(&codec::encode(&(is_allowed, release_key, &values.upgrade_from, values.upgrade_timeout)));
+        let delay = values.backups(&policy.member.client, env.host.time_zone()).delay();
         let last_runs = JobRuns::load_all(env).into_iter().filter_map(|(_, runs)| runs.backup);
-        let backed_up = last_runs.filter(|last| last.run.failed.is_none()).map(|last| last.run.at).max();
+        let last_backup_at = last_runs.filter(|last| last.run.failed.is_none()).map(|last| last.run.at).max();
 
-        let goal = UpgradeGoal { own: &own, wanted, terms, delay, backed_up };
+        let goal = UpgradeGoal { own: &own_version, wanted, terms, delay, backed_up: last_backup_at };
         let is_due = note(env, |upgrades| upgrades.plan(goal, env.clock.now())).await?;
         if !is_due {
             return None;
         }
-        Some(Attempt { env, installer: &*self.installer, values, own, wanted: wanted?, key, is_allowed })
+        Some(Attempt {
+            env,
+            installer: &*self.installer,
+            values,
+            own: own_version,
+            wanted: wanted?,
+            key: release_key,
+            is_allowed,
+        })
     }
 }
 
@@ -121,43 +124,44 @@ impl Attempt<'_> {
 
     /// Downloads a version, verifies its signature and hash, tests it in a trial run, and installs it.
     async fn upgrade(&self, version: &str) -> Result<(), Failed> {
-        let because = |cause| move |details: String| (cause, details);
+        let with_cause = |cause| move |details: String| (cause, details);
         if !self.is_allowed {
             return Err((Cause::NOT_ALLOWED, "see `upgrade` in the client's configuration file".into()));
         }
-        let key = self.key.ok_or((Cause::NOT_SIGNED, "the cluster has no release key".into()))?;
-        let from = self.values.upgrade_from.as_ref().ok_or((Cause::NOT_FETCHED, "`upgrade_from` is not set".into()))?;
-        let mut candidate = self.installer.prepare(version).await.map_err(because(Cause::NOT_INSTALLED))?;
+        let release_key = self.key.ok_or((Cause::NOT_SIGNED, "the cluster has no release key".into()))?;
+        let source_url =
+            self.values.upgrade_from.as_ref().ok_or((Cause::NOT_FETCHED, "`upgrade_from` is not set".into()))?;
+        let mut candidate = self.installer.prepare(version).await.map_err(with_cause(Cause::NOT_INSTALLED))?;
 
-        let address = format!("{from}/{}", Release::name(version));
+        let address = format!("{source_url}/{}", Release::name(version));
         let bytes =
-            self.installer.get(&address, limits::RELEASE_BYTES_MAX).await.map_err(because(Cause::NOT_FETCHED))?;
-        let release =
-            Release::open(&bytes, &key, version).map_err(|why| (Cause::NOT_SIGNED, format!("{address}: {why}")))?;
+            self.installer.get(&address, limits::RELEASE_BYTES_MAX).await.map_err(with_cause(Cause::NOT_FETCHED))?;
+        let release = Release::open(&bytes, &release_key, version)
+            .map_err(|why| (Cause::NOT_SIGNED, format!("{address}: {why}")))?;
         let file = release.files.iter().find(|file| file.name == candidate.name());
         let file = file.ok_or_else(|| (Cause::NOT_FETCHED, format!("{address} does not list {}", candidate.name())))?;
-        let address = format!("{from}/{}", file.name);
-        if candidate.fetch(&address, file.len).await.map_err(because(Cause::NOT_FETCHED))? != file.hash {
+        let address = format!("{source_url}/{}", file.name);
+        if candidate.fetch(&address, file.len).await.map_err(with_cause(Cause::NOT_FETCHED))? != file.hash {
             return Err((Cause::NOT_SIGNED, format!("{address} does not match its signed hash")));
         }
 
         tracing::info!(version, "testing the new version");
-        let agent = candidate.trial_run(self.values.upgrade_timeout).await.map_err(because(Cause::TAKEN_BACK))?;
+        let agent = candidate.trial_run(self.values.upgrade_timeout).await.map_err(with_cause(Cause::TAKEN_BACK))?;
         // A program that reports another version would reinstall itself forever.
         if version_of(&agent).as_ref() != Some(self.wanted) {
             return Err((Cause::TAKEN_BACK, format!("the new program identifies itself as {agent}")));
         }
-        let noted = note(self.env, |upgrades| upgrades.note_installing(&self.own, self.env.clock.now())).await;
-        noted.ok_or((Cause::NOT_INSTALLED, "the data directory cannot be written".into()))?;
-        candidate.install().await.map_err(because(Cause::NOT_INSTALLED))
+        let saved = note(self.env, |upgrades| upgrades.note_installing(&self.own, self.env.clock.now())).await;
+        saved.ok_or((Cause::NOT_INSTALLED, "the data directory cannot be written".into()))?;
+        candidate.install().await.map_err(with_cause(Cause::NOT_INSTALLED))
     }
 }
 
 /// Updates the upgrade state. The caller must hold the node's lock. Returns `None` if the write fails.
-fn change<T>(disk: &dyn Disk, how: impl FnOnce(&mut Upgrades) -> T) -> Option<T> {
+fn change<T>(disk: &dyn Disk, update: impl FnOnce(&mut Upgrades) -> T) -> Option<T> {
     let before = runs::upgrades(disk);
     let mut upgrades = before.clone();
-    let changed = how(&mut upgrades);
+    let changed = update(&mut upgrades);
     if upgrades != before {
         state::UPGRADES.write(disk, &upgrades).inspect_err(warn_unsaved).ok()?;
     }
@@ -165,8 +169,8 @@ fn change<T>(disk: &dyn Disk, how: impl FnOnce(&mut Upgrades) -> T) -> Option<T>
 }
 
 /// Updates the upgrade state, and writes it on a blocking thread. Returns `None` if the write fails.
-async fn note<T>(env: &Env, how: impl FnOnce(&mut Upgrades) -> T) -> Option<T> {
-    state::UPGRADES.change(env, how).await.inspect_err(warn_unsaved).ok()
+async fn note<T>(env: &Env, update: impl FnOnce(&mut Upgrades) -> T) -> Option<T> {
+    state::UPGRADES.change(env, update).await.inspect_err(warn_unsaved).ok()
 }
 
 fn warn_unsaved(failure: &Failure) {

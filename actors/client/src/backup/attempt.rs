@@ -43,9 +43,10 @@ impl Client {
             disk_layout::record(&env, &request, &progress, &cancel).await;
         }
 
-        let mut moves = 0;
+        let mut storage_moves = 0;
         let result = loop {
             let retry_policy = &request.retry_policy;
+            // With a policy at hand, an orchestrator has already answered, so the full timeout applies.
             let timeout = if policy.is_some() { retry_policy.timeout } else { retry_policy.contact_timeout() };
             let mut configuration = self.configure_with_retries(timeout, &progress, &cancel).await?;
             if policy.is_none() {
@@ -53,9 +54,9 @@ impl Client {
                 Box::pin(ready).await.map_err(|(_, error)| error)?;
             }
 
-            let of_run = |followed: &Followed| followed.of_run(&request.job, &request.overrides);
-            let original = of_run(policy.get_or_insert_with(|| configuration.followed.clone()));
-            snapshots.outdated_by = PolicyChange::between(&original, &of_run(&configuration.followed), &request);
+            let layers_of_run = |followed: &Followed| followed.of_run(&request.job, &request.overrides);
+            let original = layers_of_run(policy.get_or_insert_with(|| configuration.followed.clone()));
+            snapshots.outdated_by = PolicyChange::between(&original, &layers_of_run(&configuration.followed), &request);
             if snapshots.outdated_by.is_some() {
                 tracing::info!("the policy selects other files now; the backup starts again and keeps its uploads");
                 return Err(RepoError::new(Kind::Retry, "the policy has changed during the backup"));
@@ -73,7 +74,7 @@ impl Client {
 
             let has_failed =
                 result.as_ref().is_err_and(|error| !matches!(error.kind, Kind::Cancelled | Kind::Superseded));
-            let can_restart = backup.can_reread_sources() && moves < MOVES_MAX;
+            let can_restart = backup.can_reread_sources() && storage_moves < MOVES_MAX;
             let must_restart = has_failed && can_restart && backup.has_new_storage_or_keys().await;
             if !must_restart {
                 backup.report_damage(damage::BRIEF_TIMEOUT).await;
@@ -85,7 +86,7 @@ impl Client {
             );
             progress.wait_for(None);
             progress.walk_again();
-            moves += 1;
+            storage_moves += 1;
         };
 
         let outcome = match result {
@@ -156,7 +157,7 @@ impl Backup<'_> {
         let result = tokio::select! {
             result = &mut run => Some(result),
             reason = Box::pin(self.until_hindered(snapshots)) => {
-                // A cancelled run closes its lease, which would otherwise hold up a prune.
+                // A cancelled run closes its lease, which would otherwise delay a prune.
                 self.cancel.cancel();
                 match run.await {
                     Err(error) if error.kind == Kind::Cancelled => reason.map(Err),

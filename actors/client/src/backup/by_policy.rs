@@ -99,10 +99,10 @@ impl Client {
             }
         };
         let env = self.env.clone();
-        let is_unchanged =
+        let has_no_overrides =
             request.sources.is_empty() && request.overrides.is_empty() && request.rules == repo::Rules::default();
         // A plain run is one that counts for the job's schedule, unless it is interrupted.
-        let is_plain = configuration.followed.find_job(&request)?.is_run_by_hand() || is_unchanged;
+        let is_plain = configuration.followed.find_job(&request)?.is_run_by_hand() || has_no_overrides;
         // The run is recorded under this schedule. Under a later one, a slot that passed before the edit would be due.
         let job = Box::new(configuration.followed.job_of_run(&request.job, &request.overrides));
         Box::pin(self.check_awaited_path(&job)).await?;
@@ -112,7 +112,7 @@ impl Client {
 
         let mut snapshots = FsSnapshots::default();
         let mut has_yielded = false;
-        let made = loop {
+        let result = loop {
             let ready = Box::pin(self.until_ready(&mut configuration, &request, Mode::Job, &progress, &cancel)).await;
             let job = Box::new(configuration.followed.job_of_run(&request.job, &request.overrides));
             if let Err(refusal) = ready {
@@ -120,7 +120,7 @@ impl Client {
                 break Err(refusal);
             }
             let before_attempt = finished.clone();
-            let made = Box::pin(self.attempt_with_hooks(
+            let result = Box::pin(self.attempt_with_hooks(
                 &configuration,
                 &job,
                 request.clone(),
@@ -131,12 +131,14 @@ impl Client {
             ))
             .await;
 
-            let is_stopped = matches!(made, Err((Cause::INTERRUPTED, _)));
+            // A backup that has stopped although nobody cancelled it has made way for another job.
+            let is_stopped = matches!(result, Err((Cause::INTERRUPTED, _)));
             has_yielded = is_stopped && request.retry_policy.yields_after.is_some() && !cancel.is_cancelled();
-            let mut pending = snapshots.pending_hooks.take().unwrap_or_else(|| hooks::after_hooks(&job.values));
+            let mut pending_hooks = snapshots.pending_hooks.take().unwrap_or_else(|| hooks::after_hooks(&job.values));
             if has_yielded {
                 // The backup has not ended, so a monitor must not get a result.
-                pending.names.truncate(pending.names.len().saturating_sub(job.values.after_upload.len()));
+                let without_after_upload = pending_hooks.names.len().saturating_sub(job.values.after_upload.len());
+                pending_hooks.names.truncate(without_after_upload);
             }
             // The snapshots go first, because a hook may unmount or detach their volume.
             let must_restart = snapshots.end_attempt(&env, &progress).await;
@@ -148,14 +150,14 @@ impl Client {
             let outcome = if must_restart {
                 RunOutcome::Interrupted
             } else {
-                RunOutcome::of(&with_result(finished.clone(), &made, &job.values).run)
+                RunOutcome::of(&with_result(finished.clone(), &result, &job.values).run)
             };
-            let snapshot = made.as_ref().ok().map(|stored| stored.snapshot);
-            for reason in hooks::run_after(&env, &job.name, &pending, snapshot, outcome).await {
+            let snapshot = result.as_ref().ok().map(|backup| backup.snapshot);
+            for reason in hooks::run_after(&env, &job.name, &pending_hooks, snapshot, outcome).await {
                 finished.fail(Cause::AFTER, &reason);
             }
             if !must_restart {
-                break made;
+                break result;
             }
 
             configuration = match self.configure_with_retries(request.retry_policy.timeout, &progress, &cancel).await {
@@ -168,16 +170,16 @@ impl Client {
             };
         };
 
-        match &made {
-            Ok(stored) if is_plain && !job.name.is_main() => Box::pin(self.record_cloud_only(&job.name, stored)).await,
-            Ok(stored) => {
-                let series = (!is_plain).then(|| torn_files::series(&request.sources));
-                Box::pin(self.record_torn_files(series, stored)).await;
-                Box::pin(self.record_unread(series, stored)).await;
+        match &result {
+            Ok(backup) if is_plain && !job.name.is_main() => Box::pin(self.record_cloud_only(&job.name, backup)).await,
+            Ok(backup) => {
+                let paths_digest = (!is_plain).then(|| torn_files::series(&request.sources));
+                Box::pin(self.record_torn_files(paths_digest, backup)).await;
+                Box::pin(self.record_unread(paths_digest, backup)).await;
             }
             Err(_) => {}
         }
-        let mut finished = with_result(finished, &made, &job.values);
+        let mut finished = with_result(finished, &result, &job.values);
         for warning in progress.warnings().iter() {
             finished.say(warning);
         }
@@ -189,12 +191,14 @@ impl Client {
             Box::pin(keep_policy_of_backup(&env, &finished.run, &followed.layers)).await;
         }
         let sources = Some(request.sources.as_slice());
-        let is_saved = counts_as_due_run
-            && Box::pin(self.save_run(followed, &job, sources, &mut finished, made.as_ref().ok())).await;
-        if !has_yielded {
-            Box::pin(history::add(&env, &job.name, &finished, made.as_ref().ok())).await;
+        let mut is_saved = false;
+        if counts_as_due_run {
+            is_saved = Box::pin(self.save_run(followed, &job, sources, &mut finished, result.as_ref().ok())).await;
         }
-        Ok(PolicyRun { finished, made: made.map_err(|(_, error)| error), is_saved, has_yielded })
+        if !has_yielded {
+            Box::pin(history::add(&env, &job.name, &finished, result.as_ref().ok())).await;
+        }
+        Ok(PolicyRun { finished, made: result.map_err(|(_, error)| error), is_saved, has_yielded })
     }
 
     /// Lists what a backup would store and exclude: of the request's sources, or else of the policy's. It takes no
@@ -212,11 +216,11 @@ impl Client {
         configuration.followed.find_job(&request)?;
         let mut failures = Vec::new();
         let mut file_errors = None;
-        let mut outside = None;
+        let mut host_files = None;
         if request.sources.is_empty() {
             let layers = configuration.followed.of_run(&request.job, &request.overrides);
             let sources = find_sources(&self.env, &configuration, &layers, &progress, &cancel).await?;
-            outside.clone_from(&sources.outside);
+            host_files.clone_from(&sources.outside);
             failures.extend(sources.missing.iter().map(|reason| (Cause::SOURCE_MISSING, reason.clone())));
             sources.apply(&mut request)?;
             file_errors = Some(layers.resolve().values().file_errors);
@@ -226,7 +230,7 @@ impl Client {
         let request = self.apply_policy(&configuration, request).await;
         let owner = (&self.enrollment.client, &configuration.storage.repository);
         let mut context = self.context(&configuration, owner, None)?;
-        context.files = outside.unwrap_or(context.files);
+        context.files = host_files.unwrap_or(context.files);
         let predicted =
             cancel.run_until_cancelled(Box::pin(self.predict_lease(&configuration, &request, &context))).await;
         let parents = predicted.ok_or_else(RepoError::cancelled)??;
@@ -246,13 +250,13 @@ impl Client {
     /// orchestrators cannot see into a snapshot, and would otherwise count the client as protected by it. Nothing is
     /// reported while a backup by policy does protect the client. The next snapshot ends the health issue.
     #[env::boxed]
-    pub async fn report_if_unprotected(&self, named: &Run, problems: &Problems) -> Result<(), Failure> {
-        let torn = problems.named.iter().filter(|problem| problem.is_torn()).count() as u64;
-        if named.files > 0 && !is_mostly_unread(named, torn) {
+    pub async fn report_if_unprotected(&self, named_run: &Run, problems: &Problems) -> Result<(), Failure> {
+        let torn_count = problems.named.iter().filter(|problem| problem.is_torn()).count() as u64;
+        if named_run.files > 0 && !is_mostly_unread(named_run, torn_count) {
             return Ok(());
         }
         let now = self.env.clock.now();
-        let overdue = self.followed.as_ref().and_then(|followed| followed.layers.resolve().values().overdue_after());
+        let overdue = self.followed.as_ref().and_then(|policy| policy.layers.resolve().values().overdue_after());
         let overdue_secs = overdue.map(|limit| limit.as_secs());
         let mut explanation = Finished::at(now);
         explanation.add_problems(problems);
@@ -262,15 +266,16 @@ impl Client {
             if !is_protected {
                 // A failure of the last backup by policy stays in the report.
                 run.at = now;
-                run.files = named.files;
-                run.problems = named.problems.saturating_sub(torn);
+                run.files = named_run.files;
+                run.problems = named_run.problems.saturating_sub(torn_count);
                 if run.failed.is_none() {
                     *details = explanation.details;
                 }
             }
             is_protected
         };
-        if RunLog::change(&self.env, record).await? { Ok(()) } else { self.record_runs().await }
+        let is_protected = RunLog::change(&self.env, record).await?;
+        if is_protected { Ok(()) } else { self.record_runs().await }
     }
 
     /// Runs the `before` hooks and then backs up. Abandons a backup that has stalled.
@@ -298,7 +303,7 @@ impl Client {
         let backup =
             Box::pin(self.back_up_sources(configuration, request, snapshots, finished, progress.clone(), cancel));
         tokio::select! {
-            made = backup => made,
+            result = backup => result,
             error = stall::give_up(&*env.clock, &progress) => Err((Cause::STALLED, error)),
         }
     }
@@ -352,14 +357,14 @@ impl Client {
 /// Adds the snapshot or the error of the last attempt to the record of a run.
 fn with_result(mut finished: Finished, result: &Result<Outcome, Failed>, values: &Values) -> Finished {
     match result {
-        Ok(stored) => {
-            if let count @ 1.. = stored.not_stored.cloud_only {
+        Ok(outcome) => {
+            if let count @ 1.. = outcome.not_stored.cloud_only {
                 finished.say(&format!("Cloud-only items that were not backed up: {count}."));
             }
-            finished.add_problems(&stored.problems);
-            let Run { files, problems, .. } = stored.run();
+            finished.add_problems(&outcome.problems);
+            let Run { files, problems, .. } = outcome.run();
             finished.run = Run { files, problems, ..finished.run };
-            if values.file_errors.fails_run(stored.problems.count) {
+            if values.file_errors.fails_run(outcome.problems.count) {
                 finished.fail(Cause::FILE_ERRORS, FILE_ERRORS);
             }
         }
@@ -379,15 +384,16 @@ async fn find_sources(
     progress: &Arc<Progress>,
     cancel: &CancellationToken,
 ) -> Result<Sources, RepoError> {
-    let machine = env.clone();
+    let host_env = env.clone();
     let layers = layers.clone();
-    let watched = progress.clone();
+    let shared_progress = progress.clone();
     let protected = ProtectedDirs::new(env.disk.path(), &configuration.storage);
-    let check = run_blocking(&*env.blocking, move || Sources::find_on_host(&machine, &layers, &protected, &watched));
+    let search =
+        run_blocking(&*env.blocking, move || Sources::find_on_host(&host_env, &layers, &protected, &shared_progress));
     tokio::select! {
         biased;
         () = cancel.cancelled() => Err(RepoError::cancelled()),
-        sources = check => Ok(sources),
+        sources = search => Ok(sources),
         never = stall::warn(&*env.clock, progress) => match never {},
     }
 }

@@ -25,15 +25,15 @@ impl Backup<'_> {
         let context = self.upload_context(lease, checkpoint.is_some()).await?;
         self.register_keeper(context.keys.keeper()).await?;
 
-        let job = self.job(lease, parts).await;
-        let wind_up = job.wind_up.clone();
+        let parameters = self.job(lease, parts).await;
+        let wind_up = parameters.wind_up.clone();
         let wind_up_in_time = async {
             self.client.env.clock.sleep(parts.part_after()).await;
             wind_up.cancel();
             std::future::pending().await
         };
         let part = tokio::select! {
-            part = repo::backup(context, job, checkpoint, self.progress.clone()) => part?,
+            part = repo::backup(context, parameters, checkpoint, self.progress.clone()) => part?,
             superseded = self.until_superseded(lease, &wind_up) => return Err(superseded.into()),
             never = wind_up_in_time => never,
         };
@@ -134,10 +134,10 @@ impl Backup<'_> {
     async fn commit(&self, lease: &Lease, part: &Outcome) -> Result<(), RepoError> {
         let clock = &self.client.env.clock;
         let commit = wire::Commit { repository: lease.repository, commit: part.facts.clone() };
-        let mut checks = 0;
+        let mut attempts = 0;
         loop {
-            checks += 1;
-            let may_repeat = checks < COMMIT_CHECKS;
+            attempts += 1;
+            let may_repeat = attempts < COMMIT_CHECKS;
             let requested_at = clock.monotonic();
             match self.call_with_retries(commit.clone()).await {
                 Ok(committed) if committed != part.snapshot => {

@@ -27,17 +27,17 @@ impl Backup<'_> {
         let undated = without_dates(&sources, self.started);
         let Some(dated) = sources.difference(&undated).next() else { return };
 
-        let mut seen = BTreeSet::new();
-        let mut newest = Vec::new();
+        let mut seen_series = BTreeSet::new();
+        let mut newest_commits = Vec::new();
         for record in records.iter().rev() {
             let is_backup_of_job = record.imported().is_none() && record.commit.series.job() == series.job();
-            if is_backup_of_job && newest.len() < SERIES_MAX && seen.insert(record.commit.series) {
-                newest.push(record.commit.object);
+            if is_backup_of_job && newest_commits.len() < SERIES_MAX && seen_series.insert(record.commit.series) {
+                newest_commits.push(record.commit.object);
             }
         }
 
         // A manifest that cannot be read must not fail the backup.
-        let snapshots = repo::show_all(context, &newest).await;
+        let snapshots = repo::show_all(context, &newest_commits).await;
         let has_predecessor = snapshots.iter().flatten().any(|snapshot| {
             let manifest = &snapshot.manifest;
             let earlier: BTreeSet<String> =
@@ -47,14 +47,14 @@ impl Backup<'_> {
         if !has_predecessor {
             return;
         }
-        let step = if self.request.stream.is_some() {
+        let advice = if self.request.stream.is_some() {
             "give every run the same --stdin-filename"
         } else {
             "back up a directory above it whose name has no date"
         };
         self.progress.warn(format!(
             "{dated} differs from the source of an earlier backup only in a date. Retention keeps the last snapshots \
-             of each name, so these backups never expire. If each one replaces the last, {step}."
+             of each name, so these backups never expire. If each one replaces the last, {advice}."
         ));
     }
 }

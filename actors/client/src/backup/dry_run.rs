@@ -45,8 +45,8 @@ impl Client {
     }
 
     /// Fails if a quota is reached. Only orchestrators know the usage, so this requests a lease that follows
-    /// `BEFORE_ALL`. They check the quota first, and then refuse the request as superseded, unless the client has never
-    /// had a lease.
+    /// `LEASE_BEFORE_ALL`. They check the quota first, and then refuse the request as superseded, unless the client has
+    /// never had a lease.
     pub(super) async fn check_quota(&self, configuration: &Configuration, series: SeriesId) -> Result<(), RepoError> {
         let values = configuration.followed.layers.resolve().values();
         if values.quota.or(values.domain_quota).is_none() {

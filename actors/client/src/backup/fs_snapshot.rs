@@ -34,7 +34,7 @@ pub(super) struct FsSnapshots {
     pub outdated_by: Option<PolicyChange>,
     /// The files of the host, if this is a backup by policy in a container.
     pub outside: Option<Arc<dyn Files>>,
-    /// The job whose `before` hooks have run, and may have paused a database.
+    /// The job whose `before` hooks have run, and may have stopped a database.
     pub paused_by: Option<Box<Job>>,
     /// The hooks that are still pending, if the `after` hooks ran as soon as the snapshots were taken.
     pub pending_hooks: Option<PendingHooks>,
@@ -63,11 +63,12 @@ impl FsSnapshots {
             return Ok(env.files.clone());
         }
 
-        let live = env.files.clone();
-        let watched = progress.clone();
+        let live_files = env.files.clone();
+        let shared_progress = progress.clone();
         let sources = request.sources.clone();
         let rules = request.rules.clone();
-        let planning = run_blocking(&*env.blocking, move || SnapshotPlan::new(&*live, &sources, &rules, &watched));
+        let planning =
+            run_blocking(&*env.blocking, move || SnapshotPlan::new(&*live_files, &sources, &rules, &shared_progress));
         let plan = tokio::select! {
             biased;
             () = cancel.cancelled() => return Err(RepoError::cancelled()),
@@ -76,15 +77,15 @@ impl FsSnapshots {
         };
 
         // This step cannot be cancelled, because a snapshot might then appear after the removal.
-        let machine = env.clone();
-        let watched = progress.clone();
+        let host_env = env.clone();
+        let shared_progress = progress.clone();
         let is_required = mode == FsSnapshot::Required;
         let may_take = is_required || self.losses < LOSSES_MAX;
         let take = move || {
             if may_take {
-                plan.take(&machine, is_required, &watched)
+                plan.take(&host_env, is_required, &shared_progress)
             } else {
-                plan.read_live(&machine, LOST_REPEATEDLY, &watched)
+                plan.read_live(&host_env, LOST_REPEATEDLY, &shared_progress)
             }
         };
         let files = Arc::new(run_blocking(&*env.blocking, take).await);
@@ -97,12 +98,12 @@ impl FsSnapshots {
         Ok(files)
     }
 
-    /// Resumes what the `before` hooks have paused, unless a source is read live.
+    /// Resumes what the `before` hooks have stopped, unless a source is read live.
     async fn run_after_hooks_if_safe(&mut self, env: &Env, files: &SnapshotFiles, progress: &Progress) {
         let Some(job) = &self.paused_by else { return };
-        // On a machine that cannot take any snapshot, the long pause is no surprise.
-        let obstacle = if files.has_snapshots() { files.live_path() } else { files.declined_path() };
-        if let Some(path) = obstacle {
+        // On a machine that cannot take any snapshot, the long downtime is no surprise.
+        let live_path = if files.has_snapshots() { files.live_path() } else { files.declined_path() };
+        if let Some(path) = live_path {
             progress.warn(format!(
                 "The after hooks run only when the upload has ended, because {} has no file system snapshot.",
                 path.display()
@@ -167,7 +168,7 @@ impl FsSnapshots {
         true
     }
 
-    /// Whether `after` hooks have yet to resume what the `before` hooks have paused.
+    /// Whether `after` hooks have yet to resume what the `before` hooks have stopped.
     pub fn is_pausing(&self) -> bool {
         self.paused_by.is_some() && self.pending_hooks.is_none()
     }

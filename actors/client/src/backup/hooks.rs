@@ -113,9 +113,9 @@ pub(super) async fn run_before(
     }
     for name in &values.before {
         let hook = Hook { name, variables: &variables, input: &[], timeout: values.action_timeout };
-        let done = cancel.run_until_cancelled(env.host.run_before_backup(hook)).await;
-        let done = done.ok_or_else(|| failed(RepoError::cancelled()))?;
-        let report = done.map_err(|why| (Cause::BEFORE, RepoError::invalid(why)))?;
+        let result = cancel.run_until_cancelled(env.host.run_before_backup(hook)).await;
+        let result = result.ok_or_else(|| failed(RepoError::cancelled()))?;
+        let report = result.map_err(|why| (Cause::BEFORE, RepoError::invalid(why)))?;
         for reason in report.failed_dumps {
             finished.fail(Cause::BEFORE, &reason);
         }
@@ -134,18 +134,18 @@ pub(super) async fn run_after_early(env: &Env, job: &Job) -> PendingHooks {
     let values = &job.values;
     let variables =
         [job_variable(&job.name), ("NUTHATCH_RESULT", "pending".into()), ("NUTHATCH_OUTCOME", "pending".into())];
-    let mut rest = PendingHooks { names: Vec::new(), timeout: values.action_timeout };
+    let mut still_pending = PendingHooks { names: Vec::new(), timeout: values.action_timeout };
     for name in &values.after {
         let hook = Hook { name, variables: &variables, input: &[], timeout: values.action_timeout };
         if let Err(why) = env.host.run(hook).await {
             tracing::warn!("a hook has failed, and runs again after the upload: {why}");
-            rest.names.push(name.clone());
+            still_pending.names.push(name.clone());
         }
     }
-    rest.names.extend_from_slice(&values.after_upload);
+    still_pending.names.extend_from_slice(&values.after_upload);
     // If this is lost, a crash makes them all run once more.
-    let _ = RunLog::change(env, |log| log.pending_hooks = rest.clone()).await;
-    rest
+    let _ = RunLog::change(env, |log| log.pending_hooks = still_pending.clone()).await;
+    still_pending
 }
 
 /// Runs every pending hook at the end of a backup, even if some fail. Returns the reasons of those that failed.

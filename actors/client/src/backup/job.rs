@@ -55,14 +55,14 @@ impl Client {
     #[env::boxed]
     pub async fn report_unstarted_job(&mut self, name: &JobName, sources: Option<&[PathBuf]>, cause: Cause, why: &str) {
         let reported = async {
-            let followed = self.configure().await?.followed;
-            let Some(job) = followed.layers.job(name).filter(Job::is_run_by_hand) else { return Ok(()) };
+            let policy = self.configure().await?.followed;
+            let Some(job) = policy.layers.job(name).filter(Job::is_run_by_hand) else { return Ok(()) };
             if self.check_awaited_path(&job).await.is_err() {
                 return Ok(());
             }
             let mut finished = Finished::at(self.env.clock.now());
             finished.fail(cause, why);
-            self.save_run(&followed, &job, sources, &mut finished, None).await;
+            self.save_run(&policy, &job, sources, &mut finished, None).await;
             history::add(&self.env, name, &finished, None).await;
             self.record_runs().await
         };
@@ -81,19 +81,19 @@ impl Client {
     ) {
         let mut finished = Finished::at(started);
         match result {
-            Ok(stored) => {
-                finished.add_problems(&stored.problems);
-                finished.run = Run { at: started, ..stored.run() };
+            Ok(outcome) => {
+                finished.add_problems(&outcome.problems);
+                finished.run = Run { at: started, ..outcome.run() };
             }
             Err(error) => finished.fail(cause(error), &error.full_message()),
         }
         history::add(&self.env, job, &finished, result.as_ref().ok()).await;
 
+        // The run before this one counts too, because its failure may not have reached the orchestrators.
         let has_recent_failure = history::records(&self.env).iter().rev().take(2).any(is_failure);
-        let has_problems = result.as_ref().is_ok_and(|stored| stored.problems.count > 0);
-        if (has_recent_failure || has_problems)
-            && !matches!(finished.run.failed, Some(Cause::UNREACHABLE | Cause::INTERRUPTED))
-        {
+        let has_problems = result.as_ref().is_ok_and(|outcome| outcome.problems.count > 0);
+        let can_report_now = !matches!(finished.run.failed, Some(Cause::UNREACHABLE | Cause::INTERRUPTED));
+        if (has_recent_failure || has_problems) && can_report_now {
             tokio::select! {
                 biased;
                 _ = self.record_runs() => {}
@@ -117,14 +117,14 @@ impl Client {
     /// Saves a job's run, which schedules the next one. Returns whether it was saved.
     pub(super) async fn save_run(
         &self,
-        followed: &Followed,
+        policy: &Followed,
         job: &Job,
         sources: Option<&[PathBuf]>,
         finished: &mut Finished,
-        stored: Option<&Outcome>,
+        outcome: Option<&Outcome>,
     ) -> bool {
-        let saved = runs::save_run(&self.env, &self.enrollment.client, job, sources, finished, stored).await;
-        if let Err(failure) = runs::follow_jobs(&self.env, &followed.layers.jobs()).await {
+        let saved = runs::save_run(&self.env, &self.enrollment.client, job, sources, finished, outcome).await;
+        if let Err(failure) = runs::follow_jobs(&self.env, &policy.layers.jobs()).await {
             tracing::warn!(%failure, "cannot save the list of this machine's jobs");
         }
         saved.inspect_err(|failure| tracing::warn!(%failure, "cannot save the result of this run")).is_ok()

@@ -90,7 +90,7 @@ impl Journal {
     /// Returns the packs of the uncommitted leases that `lease` may adopt, and deletes the repository's other rows.
     pub async fn adoptable_packs(&self, lease: &Lease) -> Vec<StoredPack> {
         self.0.flush().await;
-        let left = lease.view.left.clone();
+        let uncommitted_leases = lease.view.left.clone();
         let repository = self.0.repository;
         let drop_stale_rows = move |transaction: &redb::WriteTransaction| {
             let mut table = transaction.open_table(PACKS)?;
@@ -102,7 +102,7 @@ impl Journal {
             for row in table.range::<&[u8; KEY_LEN]>(&from..=&to)?.rev() {
                 let (key, value) = row?;
                 let pack = decode_row(key.value(), value.value());
-                if left.contains(&pack.pack.name.lease) && packs.len() < limits::LEFT_PACKS_MAX {
+                if uncommitted_leases.contains(&pack.pack.name.lease) && packs.len() < limits::LEFT_PACKS_MAX {
                     packs.push(pack);
                 } else {
                     stale.push(*key.value());
@@ -181,11 +181,12 @@ impl Inner {
         F: FnOnce(&redb::WriteTransaction) -> Io<T> + Send + 'static,
     {
         let db = self.db.as_ref()?;
-        let done = db.write(Durability::Immediate, work).await;
-        done.inspect_err(
-            |error| tracing::warn!(failure = %db.failure(error), "cannot write the journal of uploaded packs"),
-        )
-        .ok()
+        let result = db.write(Durability::Immediate, work).await;
+        result
+            .inspect_err(
+                |error| tracing::warn!(failure = %db.failure(error), "cannot write the journal of uploaded packs"),
+            )
+            .ok()
     }
 }
 

@@ -15,15 +15,15 @@ use super::{Backup, LEASE_CHECK_INTERVAL, parts::Standstill};
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Backup<'_> {
-    /// Gets the lease after `last`, for the backup's series and with an up-to-date list of suspect objects.
+    /// Gets the lease after `last_lease`, for the backup's series and with an up-to-date list of suspect objects.
     pub(super) async fn next_lease(
         &self,
-        mut last: Option<LeaseId>,
-        standstill: &mut Standstill,
+        mut last_lease: Option<LeaseId>,
+        stall_timer: &mut Standstill,
     ) -> Result<Lease, RepoError> {
         loop {
-            let lease = self.request_lease(last).await?;
-            last = Some(lease.id);
+            let lease = self.request_lease(last_lease).await?;
+            last_lease = Some(lease.id);
 
             // The check runs under the lease, so that another backup can supersede this one while the storage hangs.
             let checked = tokio::select! {
@@ -35,7 +35,7 @@ impl Backup<'_> {
                 Ok(true) => return Ok(lease),
                 Ok(false) => {}
                 Err(error) if error.kind == Kind::Fenced => {
-                    self.check_standstill(standstill)?;
+                    self.check_standstill(stall_timer)?;
                 }
                 Err(error) => {
                     if error.kind != Kind::Superseded {
@@ -54,8 +54,8 @@ impl Backup<'_> {
         Ok(suspects == wire::SuspectSummary::of(&lease.view) && self.choose_series(lease).await?)
     }
 
-    async fn request_lease(&self, last: Option<LeaseId>) -> Result<Lease, RepoError> {
-        let lease_request = self.client.lease_request(&self.configuration, self.requested_series(), last);
+    async fn request_lease(&self, last_lease: Option<LeaseId>) -> Result<Lease, RepoError> {
+        let lease_request = self.client.lease_request(&self.configuration, self.requested_series(), last_lease);
         let timeout = self.request.retry_policy.timeout;
         let never_cancelled = CancellationToken::new();
         let call = || self.client.link.call(lease_request.clone());
@@ -72,7 +72,7 @@ impl Backup<'_> {
         }
     }
 
-    /// Returns when another backup has superseded this one. If the lease ends for another reason, the walk pauses and
+    /// Returns when another backup has superseded this one. If the lease ends for another reason, the walk stops and
     /// continues under the next lease.
     pub(super) async fn until_superseded(&self, lease: &Lease, wind_up: &CancellationToken) -> Failure {
         loop {
@@ -87,6 +87,7 @@ impl Backup<'_> {
     async fn until_lease_ended(&self, lease: &Lease) -> Failure {
         loop {
             self.client.env.clock.sleep(LEASE_CHECK_INTERVAL).await;
+            // A request for no tickets only tests whether the lease is still open.
             let lease_probe = wire::MintPuts { lease: lease.id, repository: lease.repository, objects: Vec::new() };
             match self.client.link.call(lease_probe).await {
                 Err(ended) if matches!(ended.code, Code::Fenced | Code::Superseded) => return ended,

@@ -30,12 +30,12 @@ pub enum Contention {
 /// Waits for the lock.
 pub async fn take(
     env: &Env,
-    me: &str,
+    holder_name: &str,
     progress: &Progress,
     cancel: &CancellationToken,
 ) -> Result<Box<dyn Guard>, RepoError> {
     loop {
-        if let Some(guard) = state::try_lock_backups(env, me)? {
+        if let Some(guard) = state::try_lock_backups(env, holder_name)? {
             progress.wait_for(None);
             return Ok(guard);
         }
@@ -50,7 +50,7 @@ pub async fn take(
 /// Waits for the lock as a job, for which a long backup makes way after its next part.
 pub async fn queue(
     env: &Env,
-    me: &str,
+    holder_name: &str,
     progress: &Progress,
     cancel: &CancellationToken,
 ) -> Result<Box<dyn Guard>, RepoError> {
@@ -65,7 +65,7 @@ pub async fn queue(
         std::future::pending().await
     };
     tokio::select! {
-        taken = take(env, me, progress, cancel) => taken,
+        taken = take(env, holder_name, progress, cancel) => taken,
         never = announce => never,
     }
 }

@@ -1,8 +1,8 @@
 //! Runs a backup as a chain of parts, each under its own lease. The walk continues from one part to the next, even
 //! within a file or stream.
 //!
-//! A backup passes through `by_policy` or `request`, then `readiness` and `attempt`, and then `Backup::run`, which
-//! alternates between `lease` and `commit`.
+//! A backup passes through `by_policy` or `request`, then `readiness` and `attempt`, and then `LeasedBackup::run`,
+//! which alternates between `lease` and `commit`.
 //!
 //! Invariant: a process rereads source data only if chunks that it relied on were lost, and never repeats an upload. A
 //! part that finishes in time is committed; otherwise the next part adopts its packs from the journal. Only this
@@ -69,7 +69,7 @@ const PRUNE_RESTARTS_MAX: u32 = 8;
 /// The delay before a failed call is retried.
 pub const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// The delay before the total size is estimated, and before a paused estimate continues. Shorter backups need none.
+/// The delay before the total size is estimated, and before a suspended estimate continues. Shorter backups need none.
 const ESTIMATE_AFTER: Duration = Duration::from_secs(5);
 
 /// One backup under way.
@@ -148,6 +148,7 @@ impl Backup<'_> {
                 self.restart_walk(&mut chain);
             }
             let is_waiting = self.check_standstill(&mut chain.standstill)?;
+            // During an outage the timeout ends the backup, and not the count of leases without progress.
             if !is_waiting {
                 chain.parts.check()?;
             }
@@ -158,11 +159,10 @@ impl Backup<'_> {
     async fn acquire_lease(&self, chain: &mut Chain) -> Result<Lease, RepoError> {
         loop {
             let can_restart = chain.last_lease.is_none() || self.can_reread_sources();
+            let has_restarts_left = chain.restarts_for_prunes < PRUNE_RESTARTS_MAX;
             match self.next_lease(chain.last_lease, &mut chain.standstill).await {
                 // The storage was pruned since the last lease, so the chunks that the walk has reused may be gone.
-                Err(error)
-                    if error.kind == Kind::Fenced && can_restart && chain.restarts_for_prunes < PRUNE_RESTARTS_MAX =>
-                {
+                Err(error) if error.kind == Kind::Fenced && can_restart && has_restarts_left => {
                     tracing::warn!(
                         "the backup restarts because of a prune, and reuses the uploads that are still stored"
                     );
@@ -219,7 +219,8 @@ impl Backup<'_> {
         let has_advanced =
             self.request.retry_policy.yields_after.is_some_and(|bytes| self.progress.bytes.get() > bytes);
         let can_resume = self.can_reread_sources() && self.request.rules.devices.is_empty();
-        has_advanced && can_resume && part.stats.bytes_new > 0 && state::JOB_WAITING.is_held(&*self.client.env.disk)
+        let has_stored_data = part.stats.bytes_new > 0;
+        has_advanced && can_resume && has_stored_data && state::JOB_WAITING.is_held(&*self.client.env.disk)
     }
 
     /// A stream cannot be read a second time.
@@ -234,10 +235,10 @@ impl Backup<'_> {
     }
 
     /// Returns whether the backup is waiting. Fails once the wait, across leases, exceeds the timeout.
-    fn check_standstill(&self, standstill: &mut Standstill) -> Result<bool, RepoError> {
+    fn check_standstill(&self, stall_timer: &mut Standstill) -> Result<bool, RepoError> {
         let now = self.client.env.clock.monotonic();
         let transferred = self.progress.bytes_moved.get();
-        standstill.check(self.progress.waiting(), now, transferred, self.request.retry_policy.timeout)
+        stall_timer.check(self.progress.waiting(), now, transferred, self.request.retry_policy.timeout)
     }
 
     /// Reports the newly found missing, damaged or forged objects.
@@ -259,10 +260,10 @@ impl Backup<'_> {
             // An estimate must not keep file system snapshots from being removed.
             let files = if self.files.snapshot_time().is_some() { &env.files } else { &self.files };
             let blocking = &*env.blocking;
-            let mut paused = repo::count(files.clone(), blocking, &request.sources, &request.rules, progress).await;
-            while let Some(count) = paused {
+            let mut suspended = repo::count(files.clone(), blocking, &request.sources, &request.rules, progress).await;
+            while let Some(count) = suspended {
                 env.clock.sleep(ESTIMATE_AFTER).await;
-                paused = count.resume(blocking, progress).await;
+                suspended = count.resume(blocking, progress).await;
             }
         }
         std::future::pending().await

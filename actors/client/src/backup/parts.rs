@@ -122,19 +122,19 @@ impl Standstill {
     /// Returns whether the backup is waiting at the end of a lease. After the timeout, fails with the wait's reason.
     pub fn check(
         &mut self,
-        waiting: Option<String>,
+        wait_reason: Option<String>,
         now: Duration,
         transferred: u64,
         timeout: Duration,
     ) -> Result<bool, RepoError> {
-        let Some(what) = waiting else {
+        let Some(reason) = wait_reason else {
             self.since = None;
             return Ok(false);
         };
         // Any transfer since the last check restarts the timeout.
         let began = self.since.filter(|(_, before)| *before == transferred).map_or(now, |(began, _)| began);
         self.since = Some((began, transferred));
-        if now.saturating_sub(began) < timeout { Ok(true) } else { Err(RepoError::new(Kind::Retry, what)) }
+        if now.saturating_sub(began) < timeout { Ok(true) } else { Err(RepoError::new(Kind::Retry, reason)) }
     }
 }
 

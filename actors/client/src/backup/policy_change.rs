@@ -27,9 +27,9 @@ impl PolicyChange {
             return None;
         }
         let has_policy_sources = request.rules.series.is_some();
-        let written =
+        let policy_sources =
             |layers: &Layers| -> BTreeSet<PathBuf> { layers.resolve().values().sources.into_iter().collect() };
-        if has_policy_sources && written(before) != written(after) {
+        if has_policy_sources && policy_sources(before) != policy_sources(after) {
             return Some(Self::Sources);
         }
 
@@ -37,7 +37,7 @@ impl PolicyChange {
         sources.extend(request.rules.aliases.iter().map(|(_, link)| link.clone()));
         if has_policy_sources {
             // An exclusion may have kept a match of a wildcard from becoming a source.
-            sources.extend(written(before));
+            sources.extend(policy_sources(before));
         }
         // No rule applies within a device.
         sources.retain(|source| !request.rules.devices.contains(source));

@@ -1,4 +1,4 @@
-//! Holds a backup back until it can upload, if it would first disturb the machine with a hook, a file system snapshot
+//! Delays a backup until it can upload, if it would first disturb the machine with a hook, a file system snapshot
 //! or a stream. Other backups find out by trying, which costs nothing.
 //!
 //! Invariant: a `before` hook that has stopped a service never waits for space, because only an admin ends that wait.
@@ -55,20 +55,21 @@ impl Client {
         let clock = self.env.clock.clone();
         let deadline = clock.monotonic() + request.retry_policy.timeout;
         let checks = async {
-            let mut pause = RETRY_PAUSE;
+            let mut delay = RETRY_PAUSE;
             loop {
                 let Err((cause, error)) = self.check_readiness(configuration, request, mode).await else {
                     return Ok(());
                 };
                 let remaining = deadline.saturating_sub(clock.monotonic());
-                if !matches!(cause, Cause::UNREACHABLE | Cause::STORAGE_FULL) || remaining.is_zero() {
+                let may_pass = matches!(cause, Cause::UNREACHABLE | Cause::STORAGE_FULL);
+                if !may_pass || remaining.is_zero() {
                     return Err((cause, error));
                 }
 
                 progress.set_wait_cause(Some(cause));
                 progress.wait_for(Some(error.full_message()));
-                clock.sleep(pause.min(remaining)).await;
-                pause = CHECK_BACKOFF.after(pause);
+                clock.sleep(delay.min(remaining)).await;
+                delay = CHECK_BACKOFF.after(delay);
                 match self.configure().await {
                     Ok(current) => *configuration = current,
                     Err(failure) if failure.code == Code::Retry => {}
@@ -94,11 +95,11 @@ impl Client {
         request: &BackupRequest,
         mode: Mode,
     ) -> Result<(), Failed> {
-        let followed = &configuration.followed;
-        let values = Box::new(followed.of_run(&request.job, &request.overrides).resolve().values());
+        let policy = &configuration.followed;
+        let values = Box::new(policy.of_run(&request.job, &request.overrides).resolve().values());
         if mode == Mode::Job {
             // An admin who removes the job meanwhile has stopped it. That is no failure.
-            followed.find_job(request).map_err(|error| (Cause::INTERRUPTED, error))?;
+            policy.find_job(request).map_err(|error| (Cause::INTERRUPTED, error))?;
             values.check_version(Some(AGENT)).map_err(|refusal| (Cause::OUTDATED, refusal.into()))?;
         }
 

@@ -16,16 +16,16 @@ impl Backup<'_> {
     pub(super) async fn follow_policy(&self) {
         let request = &self.request;
         let original = self.configuration.followed.of_run(&request.job, &request.overrides);
-        let mut number = self.configuration.followed.number;
-        let mut seen = self.client.seen;
+        let mut policy_number = self.configuration.followed.number;
+        let mut seen_edition = self.client.seen;
         loop {
             self.client.env.clock.sleep(WATCH_PAUSE).await;
-            let Some(current) = self.next_configuration(&mut seen).await else { continue };
+            let Some(current) = self.next_configuration(&mut seen_edition).await else { continue };
             // An orchestrator that lags must not bring an earlier policy back.
-            if current.followed.number <= number {
+            if current.followed.number <= policy_number {
                 continue;
             }
-            number = current.followed.number;
+            policy_number = current.followed.number;
 
             let layers = current.followed.of_run(&request.job, &request.overrides);
             self.throttle.follow(&layers.resolve().values());
@@ -35,16 +35,18 @@ impl Backup<'_> {
         }
     }
 
-    /// Long-polls for a configuration whose hash differs from `seen`, and updates `seen`. Returns `None` if none
+    /// Long-polls for a configuration whose hash differs from `seen_edition`, and updates it. Returns `None` if none
     /// arrives. If the orchestrator refuses the poll, it returns the current configuration after a delay.
-    async fn next_configuration(&self, seen: &mut Hash) -> Option<Configuration> {
-        let known = *seen;
-        let watch =
-            self.client.link.once(|peer| async move { peer.call(wire::Watch { seen: known }, WATCH_TIMEOUT).await });
+    async fn next_configuration(&self, seen_edition: &mut Hash) -> Option<Configuration> {
+        let known_edition = *seen_edition;
+        let watch = self
+            .client
+            .link
+            .once(|peer| async move { peer.call(wire::Watch { seen: known_edition }, WATCH_TIMEOUT).await });
         match watch.await {
-            Ok(news) => {
-                let (current, edition) = self.client.read_answer(news?, Need::Policy).ok()?;
-                *seen = edition;
+            Ok(records) => {
+                let (current, edition) = self.client.read_answer(records?, Need::Policy).ok()?;
+                *seen_edition = edition;
                 Some(current)
             }
             Err(failure) if failure.code == Code::Retry => None,
@@ -60,11 +62,10 @@ impl Backup<'_> {
     pub async fn until_storage_moved(&self) {
         loop {
             self.client.env.clock.sleep(LEASE_CHECK_INTERVAL).await;
-            if self.progress.waiting().is_some()
-                && self
-                    .current_configuration()
-                    .await
-                    .is_some_and(|current| current.storage != self.configuration.storage)
+            let is_waiting = self.progress.waiting().is_some();
+            if is_waiting
+                && let Some(current) = self.current_configuration().await
+                && current.storage != self.configuration.storage
             {
                 return;
             }
@@ -74,9 +75,8 @@ impl Backup<'_> {
     /// Whether the storage record or the index key has changed since the start. False if no orchestrator answers.
     pub async fn has_new_storage_or_keys(&self) -> bool {
         let before = &self.configuration;
-        self.current_configuration()
-            .await
-            .is_some_and(|current| current.storage != before.storage || current.domain.index != before.domain.index)
+        let Some(current) = self.current_configuration().await else { return false };
+        current.storage != before.storage || current.domain.index != before.domain.index
     }
 
     async fn current_configuration(&self) -> Option<Configuration> {

@@ -53,7 +53,7 @@ pub struct BackupRequest {
 }
 
 impl BackupRequest {
-    /// A request with only the host name set, for `Client::run`.
+    /// A request with only the host name set, for `Client::back_up_by_policy`.
     pub fn by_policy(host: String) -> Self {
         Self {
             job: JobName::main(),
@@ -141,7 +141,7 @@ impl Client {
     ) -> Result<Outcome, RepoError> {
         let _lock = self.take_backup_lock(&request, &progress, &cancel).await?;
         let started = self.env.clock.now();
-        let series = request.stream.is_none().then(|| torn_files::series(&request.sources));
+        let paths_digest = request.stream.is_none().then(|| torn_files::series(&request.sources));
         // The removal at the end repeats any warning of this one.
         fs_snapshot::remove(&self.env, &Progress::default()).await;
 
@@ -154,11 +154,11 @@ impl Client {
             }
         };
 
-        if series.is_some()
+        if paths_digest.is_some()
             && let Ok(outcome) = &result
         {
-            Box::pin(self.record_torn_files(series, outcome)).await;
-            Box::pin(self.record_unread(series, outcome)).await;
+            Box::pin(self.record_torn_files(paths_digest, outcome)).await;
+            Box::pin(self.record_unread(paths_digest, outcome)).await;
         }
         if request.import_origin().is_none() {
             Box::pin(self.record_named_backup(&request.job, started, &result)).await;
@@ -235,7 +235,11 @@ impl Client {
             request = Box::pin(env::run_blocking(&*self.env.blocking, respell)).await;
         }
 
-        request.tags.extend(request.job.tag().filter(|tag| !request.tags.contains(tag)));
+        if let Some(tag) = request.job.tag()
+            && !request.tags.contains(&tag)
+        {
+            request.tags.push(tag);
+        }
         let overriding = policy::override_patterns(&request.overrides);
         for (_, rules) in &mut request.rules.path_rules {
             rules.overriding.extend(overriding.clone());

@@ -34,7 +34,8 @@ impl LocalBackup {
     /// The bytes per second by which it has recently advanced.
     pub fn rate(&self, env: &Env) -> Option<u64> {
         let (started, rate) = state::PROGRESS_RATE.load(&*env.disk)?;
-        rate.filter(|_| started == self.progress.started)
+        // The file may be left from an earlier backup.
+        if started == self.progress.started { rate } else { None }
     }
 }
 
@@ -67,31 +68,31 @@ async fn keep_awake(env: Env, progress: Arc<Progress>) {
 
 /// Samples the progress at intervals, saves it for local commands, and sends it to `samples`. Never returns.
 async fn sample(env: Env, progress: Arc<Progress>, samples: watch::Sender<RunningBackup>) {
-    let mut last = RunningBackup { started: env.clock.now(), ..RunningBackup::default() };
-    let mut guard = None;
-    let mut window = RateWindow::default();
+    let mut latest = RunningBackup { started: env.clock.now(), ..RunningBackup::default() };
+    let mut progress_lock = None;
+    let mut rate_window = RateWindow::default();
     let mut saved_rate = None;
     env.clock.sleep(FIRST_AFTER).await;
     loop {
         let error = progress.waiting();
-        let since = last.waits.map_or_else(|| env.clock.now(), |(_, since)| since);
-        last = RunningBackup {
-            started: last.started,
+        let since = latest.waits.map_or_else(|| env.clock.now(), |(_, since)| since);
+        latest = RunningBackup {
+            started: latest.started,
             files: progress.files.get(),
             bytes: progress.bytes_done(),
             bytes_expected: progress.bytes_expected(),
             uploaded: progress.bytes_transferred(),
             waits: error.is_some().then(|| (progress.wait_cause(), since)),
         };
-        samples.send_replace(last);
-        let rate = window.measure(env.clock.monotonic(), last.bytes, last.waits.is_some());
-        if rate != saved_rate && state::PROGRESS_RATE.save(&env, (last.started, rate)).await.is_ok() {
+        samples.send_replace(latest);
+        let rate = rate_window.measure(env.clock.monotonic(), latest.bytes, latest.waits.is_some());
+        if rate != saved_rate && state::PROGRESS_RATE.save(&env, (latest.started, rate)).await.is_ok() {
             saved_rate = rate;
         }
-        let written = state::PROGRESS.save(&env, LocalBackup { progress: last, error }).await;
+        let written = state::PROGRESS.save(&env, LocalBackup { progress: latest, error }).await;
         // A reader holds the lock briefly to test it, so this may take another round.
-        if written.is_ok() && guard.is_none() {
-            guard = state::PROGRESS_LOCK.take(&*env.disk).ok();
+        if written.is_ok() && progress_lock.is_none() {
+            progress_lock = state::PROGRESS_LOCK.take(&*env.disk).ok();
         }
         env.clock.sleep(INTERVAL).await;
     }

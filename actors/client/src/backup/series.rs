@@ -85,8 +85,8 @@ impl SeriesQuery {
         let mut members = Vec::new();
         for batch in records.chunks(MANIFESTS_AT_ONCE) {
             let objects: Vec<_> = batch.iter().map(|record| record.commit.object).collect();
-            for shown in repo::show_all(context, &objects).await {
-                match shown {
+            for snapshot_read in repo::show_all(context, &objects).await {
+                match snapshot_read {
                     Ok(snapshot) => members.push(Some(self.member(&snapshot))),
                     Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound | Kind::Invalid) => {
                         members.push(None);
@@ -111,7 +111,9 @@ impl SeriesQuery {
             // Without labels in a note, older snapshots must show which tags and exclusions distinguish backups. The
             // policy's plain backup needs no labels.
             let newest_suffices = series.note().is_some() && (self.backup.is_plain() || !series.labels().is_empty());
-            if series.members.is_empty() || series.derived() == self.derived() && !newest_suffices {
+            let needs_earlier_members =
+                series.members.is_empty() || (series.derived() == self.derived() && !newest_suffices);
+            if needs_earlier_members {
                 let earlier = &records[1..records.len().min(MEMBERS_MAX)];
                 series.members.extend(self.read(context, earlier).await?.into_iter().flatten());
             }
@@ -137,8 +139,8 @@ impl SeriesQuery {
         let mut foreign = BTreeSet::new();
         let (series, objects): (Vec<_>, Vec<_>) = only_imports.into_iter().unzip();
         for (series, objects) in series.chunks(MANIFESTS_AT_ONCE).zip(objects.chunks(MANIFESTS_AT_ONCE)) {
-            for (series, shown) in series.iter().zip(repo::show_all(context, objects).await) {
-                match shown {
+            for (series, snapshot_read) in series.iter().zip(repo::show_all(context, objects).await) {
+                match snapshot_read {
                     // A series whose manifest is missing, damaged or invalid counts as foreign, so no backup joins it.
                     Ok(snapshot) if !snapshot.is_foreign() => {}
                     Err(error) if !matches!(error.kind, Kind::Corrupt | Kind::NotFound | Kind::Invalid) => {
@@ -164,16 +166,19 @@ impl SeriesQuery {
                 by_series.entry(record.commit.series).or_default().push(record);
             }
         }
-        let mut all: Vec<Vec<&SnapshotRecord>> = by_series.into_values().collect();
-        all.sort_by_key(|records| std::cmp::Reverse((records[0].commit.series == derived, records[0].commit.sequence)));
-        for records in &mut all {
+        let mut all_series: Vec<Vec<&SnapshotRecord>> = by_series.into_values().collect();
+        // The derived series and then the most recent ones come first, so that the limits below keep them.
+        all_series.sort_by_key(|records| {
+            std::cmp::Reverse((records[0].commit.series == derived, records[0].commit.sequence))
+        });
+        for records in &mut all_series {
             if records.iter().any(|record| record.commit.complete) {
                 records.retain(|record| record.commit.complete);
             }
         }
 
         let (mut related, others): (Vec<_>, Vec<_>) =
-            all.into_iter().partition(|records| series::is_related(&records[0].commit.series, &derived));
+            all_series.into_iter().partition(|records| series::is_related(&records[0].commit.series, &derived));
         let others_max = match self.backup.origin {
             Origin::Stream => 0,
             _ if self.backup.can_extend() => SERIES_MAX,
@@ -222,13 +227,13 @@ impl SeriesQuery {
         let survey = self.survey(context, request, &all_series).await;
         let Choice { continued, note } = self.backup.choose(&all_series, &survey);
 
-        let salted = |salt: &str| {
+        let id_with_salt = |salt: &str| {
             let mut paths = request.series_paths();
             paths.push(salt.into());
             context.keys.series(&paths).in_job(&request.job)
         };
-        let taken = records.iter().map(|record| record.commit.series).collect();
-        let series = continued.unwrap_or_else(|| series::new_id(&note, &taken, salted));
+        let used_ids = records.iter().map(|record| record.commit.series).collect();
+        let series = continued.unwrap_or_else(|| series::new_id(&note, &used_ids, id_with_salt));
         Ok(ChosenSeries { query: self.digest, series, note })
     }
 }
@@ -293,7 +298,8 @@ impl Client {
 impl Backup<'_> {
     /// The series for which a lease is requested. Before the choice is made, that is the likely one.
     pub(super) fn requested_series(&self) -> SeriesId {
-        let remembered = || self.remembered_choices().choices.into_iter().find(|it| it.query == self.query.digest);
+        let remembered =
+            || self.remembered_choices().choices.into_iter().find(|choice| choice.query == self.query.digest);
         let chosen = self.series.get().cloned().or_else(remembered);
         chosen.map_or(self.query.derived(), |chosen| chosen.series)
     }
@@ -307,9 +313,11 @@ impl Backup<'_> {
         if self.series.get().is_none() {
             let SeriesChoices { newest, choices } = self.remembered_choices();
             let remembered = choices.into_iter().find(|chosen| chosen.query == self.query.digest);
-            let chosen = match remembered.filter(|_| newest == lease.previous) {
-                Some(chosen) => chosen,
-                None => {
+            // A commit that this machine does not remember may have changed the answer.
+            let is_current = newest == lease.previous;
+            let chosen = match remembered {
+                Some(chosen) if is_current => chosen,
+                _ => {
                     let records = if lease.previous.is_some() { self.list_own(lease).await? } else { Vec::new() };
                     let context = self.upload_context(lease, false).await?;
                     let chosen = self.query.answer(&context, &self.request, &records).await?;
@@ -327,7 +335,9 @@ impl Backup<'_> {
         let mut rules = self.request.rules.clone();
         if let Some(ChosenSeries { note, .. }) = self.series.get() {
             rules.has_added_sources = note.is_extended;
-            rules.policy_revision.take_if(|_| note.has_own_exclusions);
+            if note.has_own_exclusions {
+                rules.policy_revision = None;
+            }
             rules.series_note = note.clone().extensions();
         }
         rules

@@ -30,7 +30,7 @@ pub(crate) struct Sources {
     found: Vec<PathBuf>,
     /// The sources that are symbolic links: the target of each, and the link.
     aliases: Vec<(PathBuf, PathBuf)>,
-    /// Those of `found` that are block devices, or links to them.
+    /// Those of `existing` that are block devices, or links to them.
     devices: Vec<PathBuf>,
     /// A reason for each source that cannot be backed up.
     pub missing: Vec<String>,
@@ -47,13 +47,14 @@ pub(crate) struct Sources {
 impl Sources {
     /// Resolves the sources on this machine, or on its host if it is a container. Blocks.
     pub fn find_on_host(env: &Env, layers: &Layers, protected: &ProtectedDirs, progress: &Progress) -> Self {
-        let written: Vec<PathBuf> = layers.resolve().items("sources").iter().map(|item| (&item.text).into()).collect();
-        let outside = env.host.outside_container(&written);
+        let configured: Vec<PathBuf> =
+            layers.resolve().items("sources").iter().map(|item| (&item.text).into()).collect();
+        let host_files = env.host.outside_container(&configured);
         if let Some(warning) = env.host.missed_mounts_warning() {
             progress.warn(warning);
         }
-        let sources = Self::find(&**outside.as_ref().unwrap_or(&env.files), layers, protected, progress);
-        Self { outside, ..sources }
+        let sources = Self::find(&**host_files.as_ref().unwrap_or(&env.files), layers, protected, progress);
+        Self { outside: host_files, ..sources }
     }
 
     /// Resolves the sources. Blocks.
@@ -103,14 +104,16 @@ impl Sources {
 
         match target {
             Ok(Some(path)) => {
-                if wildcard.is_some_and(|wildcard| wildcard.expand(files).paths.iter().any(|other| other != literal)) {
+                let has_other_matches =
+                    wildcard.is_some_and(|wildcard| wildcard.expand(files).paths.iter().any(|other| other != literal));
+                if has_other_matches {
                     progress.warn(format!(
                         "The source {text} exists under exactly that name, so the other paths that it matches are not \
                          backed up."
                     ));
                 }
                 self.series.push(if path == literal { path.clone() } else { link_name(literal) });
-                let kind = files.stat(&path).map(|found| found.kind);
+                let kind = files.stat(&path).map(|metadata| metadata.kind);
                 if matches!(kind, Ok(Kind::CharDevice | Kind::Fifo | Kind::Socket)) {
                     let why = format!("{text} is a pipe, a socket or a character device, which a backup cannot read");
                     self.miss(literal, why);
@@ -124,7 +127,7 @@ impl Sources {
                 self.miss(literal, format!("{text} does not exist"));
             }
             Err(why) => {
-                let is_link = files.stat(literal).is_ok_and(|found| found.kind == Kind::Symlink);
+                let is_link = files.stat(literal).is_ok_and(|metadata| metadata.kind == Kind::Symlink);
                 self.series.push(if is_link { link_name(literal) } else { literal.into() });
                 self.miss(literal, format!("{text} {why}"));
             }
@@ -156,7 +159,7 @@ impl Sources {
 
     /// Adds a source, and has it read if it is a block device.
     fn add_named(&mut self, files: &dyn Files, mut path: PathBuf, named: &Path) {
-        if files.stat(&path).is_ok_and(|found| found.kind == Kind::BlockDevice) {
+        if files.stat(&path).is_ok_and(|metadata| metadata.kind == Kind::BlockDevice) {
             // The target of a link such as /dev/vg0/root can change at each boot.
             if is_device_name(named) {
                 path = named.into();
@@ -197,7 +200,7 @@ impl Sources {
             ignores_case: self.system.ignores_case(),
             ..Rules::default()
         };
-        let is_dir = |path: &Path| files.stat(path).is_ok_and(|found| found.kind == Kind::Directory);
+        let is_dir = |path: &Path| files.stat(path).is_ok_and(|metadata| metadata.kind == Kind::Directory);
         // The backup reports malformed patterns.
         let _ = rules.drop_excluded(wildcard.base(), &mut expansion.paths, is_dir);
         expansion.paths.retain(|path| !repo::is_unnamed_snapshot(files, written, path));
@@ -247,14 +250,16 @@ pub(super) fn names_of(source: &Path) -> [PathBuf; 3] {
 fn follow(files: &dyn Files, path: &Path) -> Result<Option<PathBuf>, &'static str> {
     const BROKEN: &str = "is a broken symbolic link";
     // Otherwise a user could plant a link that makes root back up files that the user cannot read.
-    let is_foreign = |found: &Metadata| found.kind == Kind::Symlink && found.uid != 0 && files.may_set_owner();
+    let is_foreign = |metadata: &Metadata| metadata.kind == Kind::Symlink && metadata.uid != 0 && files.may_set_owner();
     let mut path = path.to_owned();
     for links in 0..LINKS_MAX {
-        if path.ancestors().skip(1).any(|above| files.stat(above).is_ok_and(|found| is_foreign(&found))) {
+        let is_below_foreign_link =
+            path.ancestors().skip(1).any(|above| files.stat(above).is_ok_and(|metadata| is_foreign(&metadata)));
+        if is_below_foreign_link {
             return Err("is below a symbolic link that root does not own: name the link's target instead");
         }
         let link = match files.stat(&path) {
-            Ok(found) if found.kind == Kind::Symlink => found,
+            Ok(metadata) if metadata.kind == Kind::Symlink => metadata,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
                 return if links == 0 { Ok(None) } else { Err(BROKEN) };
             }
@@ -264,7 +269,7 @@ fn follow(files: &dyn Files, path: &Path) -> Result<Option<PathBuf>, &'static st
         let target =
             files.open_parent(&path).and_then(|(directory, name)| directory.read_link(name)).map_err(|_| BROKEN)?;
         // The link may have been swapped between the check of its owner and the read.
-        let is_same = |now: Metadata| (now.inode, now.ctime) == (link.inode, link.ctime);
+        let is_same = |current: Metadata| (current.inode, current.ctime) == (link.inode, link.ctime);
         if is_foreign(&link) || !files.stat(&path).is_ok_and(is_same) {
             return Err("is a symbolic link that root does not own: name its target instead");
         }

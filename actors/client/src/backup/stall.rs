@@ -13,23 +13,25 @@ const GIVE_UP_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Logs a warning for each file system call that blocks, and for each long wait that no progress display shows.
 pub async fn warn(clock: &dyn Clock, progress: &Progress) -> Infallible {
-    let mut warned = None;
+    let mut warned_access = None;
     let mut is_wait_logged = false;
     loop {
-        let before = progress.last_access();
+        let access_before = progress.last_access();
         let was_waiting = progress.waiting().is_some();
         clock.sleep(WARN_AFTER).await;
-        let long_wait = progress.waiting().filter(|_| was_waiting && !progress.is_watched);
-        if let Some(reason) = long_wait.as_ref().filter(|_| !is_wait_logged) {
+        let waiting_for = progress.waiting();
+        let long_wait = if was_waiting && !progress.is_watched { waiting_for } else { None };
+        if !is_wait_logged && let Some(reason) = &long_wait {
             tracing::warn!(reason, "the backup is waiting, and keeps retrying");
         }
         is_wait_logged = long_wait.is_some();
-        if !before.path.as_os_str().is_empty() && progress.last_access() == before && warned != Some(before.count) {
-            warned = Some(before.count);
+        let is_blocked = !access_before.path.as_os_str().is_empty() && progress.last_access() == access_before;
+        if is_blocked && warned_access != Some(access_before.count) {
+            warned_access = Some(access_before.count);
             tracing::warn!(
                 "{:?} does not respond, and the backup is waiting for it. If it is on a mount that hangs, repair or \
                  exclude the mount",
-                before.path
+                access_before.path
             );
         }
     }
@@ -39,11 +41,12 @@ pub async fn warn(clock: &dyn Clock, progress: &Progress) -> Infallible {
 pub async fn give_up(clock: &dyn Clock, progress: &Progress) -> RepoError {
     let tallies = [&progress.files, &progress.directories, &progress.bytes, &progress.bytes_moved];
     let state = || (tallies.map(|tally| tally.get()), progress.last_access());
-    let mut checks = 0;
-    while checks < GIVE_UP_CHECKS {
+    let mut stalled_checks = 0;
+    while stalled_checks < GIVE_UP_CHECKS {
         let before = state();
         clock.sleep(GIVE_UP_INTERVAL).await;
-        checks = if state() == before && progress.waiting().is_none() { checks + 1 } else { 0 };
+        let is_stalled = state() == before && progress.waiting().is_none();
+        stalled_checks = if is_stalled { stalled_checks + 1 } else { 0 };
     }
     let path = progress.last_access().path;
     let cause = if path.as_os_str().is_empty() {

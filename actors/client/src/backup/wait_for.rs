@@ -24,13 +24,13 @@ impl PathTests {
         if !lock(&self.0).insert(path.to_owned()) {
             return false;
         }
-        let running = self.0.clone();
-        let machine = env.clone();
+        let running_tests = self.0.clone();
+        let host_env = env.clone();
         let path = path.to_owned();
         let test = move || {
-            let outside = machine.host.outside_container(std::slice::from_ref(&path));
-            let is_there = has_content(&**outside.as_ref().unwrap_or(&machine.files), &path);
-            lock(&running).remove(&path);
+            let host_files = host_env.host.outside_container(std::slice::from_ref(&path));
+            let is_there = has_content(&**host_files.as_ref().unwrap_or(&host_env.files), &path);
+            lock(&running_tests).remove(&path);
             is_there
         };
         tokio::select! {

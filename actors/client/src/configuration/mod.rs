@@ -85,7 +85,7 @@ impl Configuration {
         let domain = records.domain(domain).cloned().ok_or_else(|| forged("this client's domain"))?;
         let storage = records.storage(&domain.repository).cloned().ok_or_else(|| forged("the domain's storage"))?;
         let member = Member { client: ClientId([0; 16]), domain: domain.id, tags: Vec::new() };
-        let followed = Arc::new(Followed {
+        let policy = Arc::new(Followed {
             number: 0,
             member,
             layers: Layers::default(),
@@ -93,7 +93,7 @@ impl Configuration {
             keyset: 0,
             release_key: None,
         });
-        Ok(Self { domain, storage, followed, policy_failure: None, records, verified })
+        Ok(Self { domain, storage, followed: policy, policy_failure: None, records, verified })
     }
 
     /// Reads a client's configuration, with its policies and currently valid orders.
@@ -108,10 +108,10 @@ impl Configuration {
             .open(signed, trust)?
             .into_iter()
             .partition(|record| !matches!(record.subject(), Subject::Order(_)));
-        let this = Self::of(records, trust, &enrollment.domain)?;
-        Ok(match this.select(enrollment, orders, now) {
-            Ok((storage, followed)) => Self { storage, followed: Arc::new(followed), ..this },
-            Err(failure) => Self { policy_failure: Some(failure), ..this },
+        let without_policy = Self::of(records, trust, &enrollment.domain)?;
+        Ok(match without_policy.select(enrollment, orders, now) {
+            Ok((storage, policy)) => Self { storage, followed: Arc::new(policy), ..without_policy },
+            Err(failure) => Self { policy_failure: Some(failure), ..without_policy },
         })
     }
 
@@ -127,7 +127,8 @@ impl Configuration {
         let orders = orders.iter().filter_map(|order| orders::verify(order, records, &selection.member, now)).collect();
         let storage = selection.storage(records)?.clone();
         let layers = selection.layers();
-        let (keyset, release_key) = records.keyset().map_or((0, None), |(number, it)| (number, it.release_key()));
+        let (keyset, release_key) =
+            records.keyset().map_or((0, None), |(number, keyset)| (number, keyset.release_key()));
         Ok((
             storage,
             Followed { number: selection.number, member: selection.member, layers, orders, keyset, release_key },
@@ -164,9 +165,10 @@ impl Configuration {
         self.domain.generation.min(keys::last_generation(self.records.keyset().map_or(0, |(number, _)| number)))
     }
 
-    /// Whether the domain has a newer secret or index key than those in `known`.
-    pub fn is_ahead_of(&self, known: &Welcome) -> bool {
-        known.generation() < self.generation() || known.index.newest().number < IndexKeys::number_of(self.generation())
+    /// Whether the domain has a newer secret or index key than those in `secrets`.
+    pub fn is_ahead_of(&self, secrets: &Welcome) -> bool {
+        secrets.generation() < self.generation()
+            || secrets.index.newest().number < IndexKeys::number_of(self.generation())
     }
 
     /// Fetches the domain's index keys, and adds the caller's encrypted member secrets to the records.
@@ -187,13 +189,13 @@ impl Configuration {
     }
 
     /// Adds the generations that an admin has sealed for a member, if this key opens them.
-    pub fn add_generations(&self, client: ClientId, key: &DecryptionKey, known: &mut Welcome) {
+    pub fn add_generations(&self, client: ClientId, key: &DecryptionKey, secrets: &mut Welcome) {
         if let Some(Payload::MemberSecrets(sealed)) =
             self.records.winner(&Subject::MemberSecrets(client)).map(Record::payload)
-            && let Ok(mut generations) = sealed.open(key, known)
+            && let Ok(mut generations) = sealed.open(key, secrets)
         {
             generations.retain(|generation| generation.number <= self.generation());
-            known.add_generations(&generations);
+            secrets.add_generations(&generations);
         }
     }
 }

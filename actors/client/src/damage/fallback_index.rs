@@ -33,8 +33,8 @@ pub(crate) struct FallbackIndex {
 
 impl FallbackIndex {
     pub fn new(link: Link, clock: Arc<dyn Clock>, snapshot: &SnapshotRecord, view: &View) -> Self {
-        let known = Mutex::new(view.shared.iter().map(|segment| segment.name).collect());
-        Self { link, clock, client: snapshot.client, repository: snapshot.repository, known }
+        let known_segments = Mutex::new(view.shared.iter().map(|segment| segment.name).collect());
+        Self { link, clock, client: snapshot.client, repository: snapshot.repository, known: known_segments }
     }
 
     /// The index of a reader that has no segments yet.
@@ -44,8 +44,8 @@ impl FallbackIndex {
 
     async fn fetch_new_segments(&self) -> Result<Vec<SharedSegment>, RepoError> {
         let view = self.link.call(wire::GetView { repository: self.repository }).await?;
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        Ok(view.shared.into_iter().filter(|segment| known.insert(segment.name)).collect())
+        let mut known_segments = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        Ok(view.shared.into_iter().filter(|segment| known_segments.insert(segment.name)).collect())
     }
 }
 

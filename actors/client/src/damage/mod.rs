@@ -2,7 +2,8 @@
 //!
 //! A suspect object is one that the orchestrators have excluded from deduplication as possibly damaged.
 //!
-//! Invariant: later backups do not reuse an object that a job found damaged, even if no orchestrator confirms it.
+//! Invariant: later backups do not reuse an object that an operation found damaged, even if no orchestrator confirms
+//! it.
 
 mod fallback_index;
 pub(super) mod read_failures;
@@ -25,7 +26,7 @@ pub(super) use self::{
 };
 use crate::{Client, state::formats::Unconfirmed};
 
-/// The time that a finished job waits for the orchestrators to scrub the objects that it reported.
+/// The time that a finished operation waits for the orchestrators to scrub the objects that it reported.
 pub(super) const REPORT_TIMEOUT: Duration = Duration::from_secs(60);
 /// A shorter wait, for results that must not be delayed, such as a backup's success.
 pub(super) const BRIEF_TIMEOUT: Duration = Duration::from_secs(1);
@@ -34,15 +35,15 @@ impl Client {
     /// Records and reports objects that seem missing or damaged. Those that the orchestrators confirm become suspect,
     /// so that no backup reuses them.
     #[env::boxed]
-    pub(super) async fn report_damage(&self, repository: RepositoryId, found: &[ObjectKey], timeout: Duration) {
-        let reportable = found.iter().copied().filter(|key| self.may_report(key));
+    pub(super) async fn report_damage(&self, repository: RepositoryId, damaged_keys: &[ObjectKey], timeout: Duration) {
+        let reportable = damaged_keys.iter().copied().filter(|key| self.may_report(key));
         let now = self.env.clock.now();
         // Save first, because reporting can be slow and may be cancelled.
         let unconfirmed =
             Unconfirmed::change(&self.env, repository, |unconfirmed| unconfirmed.add(reportable, now)).await;
         if !unconfirmed.due_for_report(now).is_empty() {
-            // Do not keep the user waiting for the findings of earlier jobs.
-            let timeout = if found.is_empty() { BRIEF_TIMEOUT } else { timeout };
+            // Do not keep the user waiting for the findings of earlier operations.
+            let timeout = if damaged_keys.is_empty() { BRIEF_TIMEOUT } else { timeout };
             let _ = tokio::time::timeout(timeout, self.send_reports(repository)).await;
         }
     }
@@ -60,10 +61,10 @@ impl Client {
     pub(super) async fn report_damage_in_copy(
         &self,
         repository: RepositoryId,
-        found: &[ObjectKey],
+        damaged_keys: &[ObjectKey],
         cancel: &CancellationToken,
     ) {
-        let reportable = found.iter().copied().filter(|key| self.may_report(key));
+        let reportable = damaged_keys.iter().copied().filter(|key| self.may_report(key));
         let objects: Vec<ObjectKey> = reportable.take(limits::REPORT_OBJECTS_MAX).collect();
         if objects.is_empty() {
             return;
@@ -74,7 +75,7 @@ impl Client {
         }
     }
 
-    /// Sends the reports that are due. This is best effort: the next job continues it.
+    /// Sends the reports that are due. This is best effort: the next operation continues it.
     async fn send_reports(&self, repository: RepositoryId) {
         let Ok(view) = self.link.call(wire::GetView { repository }).await else { return };
         let suspects: Vec<ObjectName> = view.suspects.iter().map(|suspect| suspect.name).collect();
@@ -117,7 +118,7 @@ impl Client {
     pub(super) async fn report_damage_until_cancelled(
         &self,
         repository: RepositoryId,
-        found: &[ObjectKey],
+        damaged_keys: &[ObjectKey],
         cancel: &CancellationToken,
     ) {
         let ended = async {
@@ -125,7 +126,7 @@ impl Client {
             self.env.clock.sleep(BRIEF_TIMEOUT).await;
         };
         tokio::select! {
-            () = self.report_damage(repository, found, REPORT_TIMEOUT) => {}
+            () = self.report_damage(repository, damaged_keys, REPORT_TIMEOUT) => {}
             () = ended => {}
         }
     }

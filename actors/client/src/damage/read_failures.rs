@@ -39,8 +39,8 @@ impl ReadFailures {
 
     /// Returns an error if the object has been given up and should not be tried now.
     pub fn given_up(&self, key: &ObjectKey, now: Duration) -> Option<RepoError> {
-        let tried = self.unreadable.tried(key)?;
-        let is_given_up = tried.left().is_none() && now.saturating_sub(tried.last) < GIVEN_UP_DELAY;
+        let failed_reads = self.unreadable.tried(key)?;
+        let is_given_up = failed_reads.left().is_none() && now.saturating_sub(failed_reads.last) < GIVEN_UP_DELAY;
         is_given_up
             .then(|| unreadable_error().because(RepoError::new(Kind::Retry, "retries failed for several minutes")))
     }
@@ -79,7 +79,8 @@ impl ReadFailures {
         }
         let is_lost = is_storage_healthy.await;
         if is_lost {
-            self.with_last_read(|last| *last = last.map(|last| last.filter(|last| *last != other)));
+            // A lost object cannot show later whether the storage works.
+            self.with_last_read(|recent| *recent = recent.map(|entry| entry.filter(|read| *read != other)));
         }
         is_lost
     }

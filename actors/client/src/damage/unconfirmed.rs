@@ -34,14 +34,15 @@ impl Finding {
     /// Whether it should be reported now.
     fn is_due(&self, now: UnixMillis) -> bool {
         let backoff = Backoff::uncapped(Duration::from_millis(REPORT_INTERVAL_MS));
-        let pause = backoff.delay(self.reports.saturating_sub(1).into());
+        let delay = backoff.delay(self.reports.saturating_sub(1).into());
         let waited = Duration::from_millis(now.0.abs_diff(self.reported_at.0));
-        self.reports < REPORTS_MAX && (self.was_just_reported(now) || self.reports == 0 || waited >= pause)
+        self.reports < REPORTS_MAX && (self.was_just_reported(now) || self.reports == 0 || waited >= delay)
     }
 
     /// Whether this finding has reports left, or is of a pack that backups must still avoid.
     fn must_be_kept(&self, prefix: ObjectPrefix, now: UnixMillis) -> bool {
-        self.reports < REPORTS_MAX || is_avoided(prefix) && now.0.saturating_sub(self.found_at.0) < AVOIDED_MS
+        let is_still_avoided = is_avoided(prefix) && now.0.saturating_sub(self.found_at.0) < AVOIDED_MS;
+        self.reports < REPORTS_MAX || is_still_avoided
     }
 }
 
@@ -75,7 +76,7 @@ impl Unconfirmed {
         after
     }
 
-    /// Adds objects that a job found damaged.
+    /// Adds objects that an operation found damaged.
     pub(super) fn add(&mut self, objects: impl IntoIterator<Item = ObjectKey>, found_at: UnixMillis) {
         for key in objects {
             let fresh = Finding { found_at, reports: 0, reported_at: UnixMillis(0) };
@@ -119,7 +120,7 @@ impl Unconfirmed {
     }
 }
 
-/// Passes the unconfirmed damage from earlier jobs to a backup.
+/// Passes the unconfirmed damage from earlier operations to a backup.
 pub(crate) fn load_unconfirmed(env: &Env, repository: RepositoryId, damaged: &DamagedObjects) {
     for key in Unconfirmed::load(env, repository).objects.into_keys() {
         match key.prefix {
@@ -175,7 +176,7 @@ mod tests {
         }
         let end = later(REPORTS_MAX);
         assert!(unconfirmed.due_for_report(end).is_empty() && unconfirmed.objects.len() == 2);
-        // A later job finds it again.
+        // A later operation finds it again.
         unconfirmed.add([key(2), key(4)], end);
         assert_eq!(unconfirmed.due_for_report(end), [key(4), key(2)]);
     }

@@ -41,27 +41,27 @@ impl Memory {
 
     /// Resets the markers after this machine got new keys. Keeps the leases, so that its snapshots remain its own.
     pub async fn reset_markers(env: &Env) {
-        let _ = Self::change(env, |memory| (memory.last, memory.next) = (None, None)).await;
+        let _ = Self::change(env, |state| (state.last, state.next) = (None, None)).await;
         let _ = env.disk.remove(state::SHARED.name);
     }
 
     /// Updates the file under its lock. Returns `None` on failure.
     async fn change<T>(env: &Env, change: impl FnOnce(&mut Self) -> T) -> Option<T> {
         let _guard = state::PRESENCE_LOCK.take_soon(env).await.ok()?;
-        let mut memory = Self::load(env);
-        let changed = change(&mut memory);
-        state::PRESENCE.write(&*env.disk, &memory).ok()?;
+        let mut state = Self::load(env);
+        let changed = change(&mut state);
+        state::PRESENCE.write(&*env.disk, &state).ok()?;
         Some(changed)
     }
 }
 
 impl Client {
     /// Records this machine's presence under the name `host`, and returns the client's clones. Returns none on failure,
-    /// which must not stop the caller's job.
+    /// which must not stop the caller's work.
     #[env::boxed]
     pub async fn record_presence(&self, host: &str) -> Clones {
         let fresh = MarkerId(self.env.rng.array());
-        let markers = Memory::change(&self.env, |memory| (memory.last, *memory.next.get_or_insert(fresh))).await;
+        let markers = Memory::change(&self.env, |state| (state.last, *state.next.get_or_insert(fresh))).await;
         let Some((last, next)) = markers else { return Clones::default() };
         let presence = Presence { last, next, host: name(host) };
         let clones = match self.link.call(wire::RecordPresence { presence }).await {
@@ -71,11 +71,11 @@ impl Client {
                 return Clones::default();
             }
         };
-        let advance_markers = |memory: &mut Memory| {
+        let advance_markers = |state: &mut Memory| {
             // Another local command may have sent the same mark and already advanced.
-            if memory.next == Some(next) {
-                memory.last = Some(next);
-                memory.next = None;
+            if state.next == Some(next) {
+                state.last = Some(next);
+                state.next = None;
             }
         };
         // If this write fails, the same mark is sent again.
@@ -94,11 +94,11 @@ impl Client {
 
     /// Remembers a lease as this machine's.
     pub(crate) async fn record_lease(&self, lease: LeaseId) {
-        let note = |memory: &mut Memory| {
-            memory.leases.push(lease);
-            memory.leases.drain(..memory.leases.len().saturating_sub(LEASES_MAX));
+        let add_lease = |state: &mut Memory| {
+            state.leases.push(lease);
+            state.leases.drain(..state.leases.len().saturating_sub(LEASES_MAX));
         };
-        if Memory::change(&self.env, note).await.is_none() {
+        if Memory::change(&self.env, add_lease).await.is_none() {
             tracing::debug!("cannot record a lease for clone detection");
         }
     }

@@ -51,8 +51,8 @@ pub async fn join_cluster(env: &Env, token: &Token, name: &str, ownership: Owner
     let _guard = lock(env)?;
     let _keys = Profile::lock_soon(env).await?;
     let trust = Trust::of(token);
-    let begun = Profile::load(&*env.disk)?.map(|profile| resume(profile, token)).transpose()?.flatten();
-    let mut profile = match begun {
+    let resumed = Profile::load(&*env.disk)?.map(|profile| resume(profile, token)).transpose()?.flatten();
+    let mut profile = match resumed {
         Some(profile) => profile,
         None => {
             Profile::check_vacant(&*env.disk)?;
@@ -125,9 +125,11 @@ async fn join(link: &Link, token: &Token, name: &str, profile: &mut Profile, env
 
     if profile.welcome.is_none() {
         let welcome = link.exchange(|peer| async move {
-            let released = peer.call(wire::GetEnrollmentSecret { token: token.id() }, crate::REDEEM_TIMEOUT).await?;
+            let enrollment_secret =
+                peer.call(wire::GetEnrollmentSecret { token: token.id() }, crate::REDEEM_TIMEOUT).await?;
             // Fail over if this orchestrator sends a wrong secret or names the wrong domain.
-            let opened = token.open_welcome(&released.value, &enrollment.domain, &released.terms.welcome);
+            let opened =
+                token.open_welcome(&enrollment_secret.value, &enrollment.domain, &enrollment_secret.terms.welcome);
             opened.map_err(|error| Failure::retry(format!("cannot decrypt the secrets in the token: {error}")))
         });
         let mut welcome = welcome.await?;

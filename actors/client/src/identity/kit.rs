@@ -59,15 +59,17 @@ pub fn recognize(profile: &Profile, words: &KitWords) -> Result<(), Failure> {
 /// former identities.
 #[env::boxed]
 pub async fn check(env: &Env, kits: &[KitWords]) -> Result<(), Failure> {
-    let forget = |profile: &mut Profile| {
-        kits.iter().take(1).try_for_each(|words| recognize(profile, words))?;
-        let shown = profile.all_mut().filter(|keys| kits.iter().any(|words| keys.has_kit(words)));
-        for keys in shown {
+    let erase_kits = |profile: &mut Profile| {
+        if let Some(current_kit) = kits.first() {
+            recognize(profile, current_kit)?;
+        }
+        let confirmed = profile.all_mut().filter(|keys| kits.iter().any(|words| keys.has_kit(words)));
+        for keys in confirmed {
             keys.set_kit(None);
         }
         Ok(())
     };
-    Profile::change(env, forget).await
+    Profile::change(env, erase_kits).await
 }
 
 impl Client {
@@ -115,9 +117,9 @@ impl Client {
         };
         // The user may have changed the consent since this process started.
         let consent = Profile::enrolled(&*self.env.disk).map_or(self.profile.consent, |(profile, ..)| profile.consent);
-        let Some(to) = consent.effective_key(Some(terms.key)) else { return Ok(None) };
+        let Some(escrow_key) = consent.effective_key(Some(terms.key)) else { return Ok(None) };
         let stored = StoredKey { key: author.ring_key.clone(), name: self.enrollment.name.clone() };
-        Ok(Some(stored.seal(&to, &author.key_certificate, &mut |bytes| self.env.rng.fill(bytes))?))
+        Ok(Some(stored.seal(&escrow_key, &author.key_certificate, &mut |bytes| self.env.rng.fill(bytes))?))
     }
 
     /// Saves the local user's consent to escrow.

@@ -6,7 +6,7 @@ use protocol::{replicated::Enrollment, wire};
 
 use crate::Client;
 
-/// A name is only displayed, so it must not hold up work while the orchestrators are unreachable.
+/// A name is only displayed, so it must not delay work while the orchestrators are unreachable.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Client {

@@ -26,13 +26,13 @@ pub struct Accepted {
 pub async fn accept(env: &Env, address: &str) -> Result<Accepted, Failure> {
     let (profile, ..) = Profile::enrolled(&*env.disk)?;
     let before = profile.trust();
-    let first = Trust::new(before.root, 0, vec![address.to_owned()]);
-    let endpoint = Endpoint::bind(env, &profile.identity(), any_port(&first.addresses), false)?;
-    let link = Link::new(env, endpoint, first, Pace::Busy, REMEDY);
-    let found = link.find(address).await;
+    let first_root_only = Trust::new(before.root, 0, vec![address.to_owned()]);
+    let endpoint = Endpoint::bind(env, &profile.identity(), any_port(&first_root_only.addresses), false)?;
+    let link = Link::new(env, endpoint, first_root_only, Pace::Busy, REMEDY);
+    let verified = link.find(address).await;
     let after = link.trust();
     link.close().await;
-    let orchestrator = found?;
+    let orchestrator = verified?;
 
     let is_unchanged = (after.keyset_floor, after.newest_root()) == (before.keyset_floor, before.newest_root());
     if after.keyset_floor <= before.keyset_floor && !is_unchanged {

@@ -16,12 +16,12 @@ use super::{clone_detection::Memory, profile::MachineKeys};
 use crate::{Client, Profile, runs, state};
 
 impl Client {
-    /// Makes this machine a separate client called `name`. `me` names the holder of the backup lock.
+    /// Makes this machine a separate client called `name`. `lock_holder` names the holder of the backup lock.
     #[env::boxed]
-    pub async fn separate(&mut self, name: &str, me: &str) -> Result<Enrollment, Failure> {
+    pub async fn separate(&mut self, name: &str, lock_holder: &str) -> Result<Enrollment, Failure> {
         let disk = self.env.disk.clone();
         let busy = || Failure::retry("a backup of this machine is running: wait for it to finish");
-        let turn = state::try_lock_backups(&self.env, me)?.ok_or_else(busy)?;
+        let backup_lock = state::try_lock_backups(&self.env, lock_holder)?.ok_or_else(busy)?;
         let _guard = Profile::lock(&*disk)?;
         if self.profile.is_replaced(&*disk) {
             return Err(Failure::retry(
@@ -29,18 +29,18 @@ impl Client {
             ));
         }
         let (mut profile, ..) = Profile::enrolled(&*disk)?;
-        let next = match profile.next() {
-            Some(next) if next.succession().is_some() => {
+        let next_keys = match profile.next() {
+            Some(next_keys) if next_keys.succession().is_some() => {
                 return Err(Failure::invalid(
                     "a key rotation on this machine was not finished: run `nuthatch key rotate` again",
                 ));
             }
-            next => next.cloned().unwrap_or_else(|| MachineKeys::new(&*self.env.rng, profile.trust().root)),
+            next_keys => next_keys.cloned().unwrap_or_else(|| MachineKeys::new(&*self.env.rng, profile.trust().root)),
         };
-        let signer = next.identity().signer();
-        let keys = next.public();
-        let key_certificate = next.author().key_certificate;
-        profile.prepare(Some(next), &*disk)?;
+        let signer = next_keys.identity().signer();
+        let keys = next_keys.public();
+        let key_certificate = next_keys.author().key_certificate;
+        profile.prepare(Some(next_keys), &*disk)?;
         let warrant = self.profile.commit_signer().sign(sign::WARRANT, &keys.tls.0);
         let separation = Separation {
             cluster: profile.trust().cluster(),
@@ -61,7 +61,7 @@ impl Client {
         remove_former_results(&*disk);
 
         // The first backup becomes due, so the agent must be able to take the lock.
-        drop(turn);
+        drop(backup_lock);
         if let Err(failure) = runs::forget_runs(&self.env).await {
             tracing::warn!(%failure, "the status shows the former client's runs until the next backup and check");
         }

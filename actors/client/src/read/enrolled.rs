@@ -21,7 +21,7 @@ use crate::{Client, damage, identity::clone_detection::Memory};
 #[env::boxed]
 impl Reader for Client {
     fn policy(&self) -> Option<Layers> {
-        self.followed().map(|followed| followed.layers.clone())
+        self.followed().map(|policy| policy.layers.clone())
     }
 
     async fn snapshots(&self) -> Result<Vec<SnapshotRecord>, Failure> {
@@ -35,8 +35,8 @@ impl Reader for Client {
 
         if self.enrollment.former.is_some() {
             // Of a former identity's snapshots, keep only those that this machine made.
-            let memory = Memory::load(&self.env);
-            snapshots.retain(|snapshot| snapshot.client == self.enrollment.client || memory.made(snapshot));
+            let clone_state = Memory::load(&self.env);
+            snapshots.retain(|snapshot| snapshot.client == self.enrollment.client || clone_state.made(snapshot));
             former::keep_decryptable(&mut snapshots, &self.enrollment.client, &self.profile.former_identities());
         }
         self.locations.keep_copied(&mut snapshots).await?;
@@ -78,16 +78,16 @@ impl Reader for Client {
         damage::avoided_packs(&self.env, repository).collect()
     }
 
-    async fn report(&self, repository: RepositoryId, found: &[ObjectKey], cancel: &CancellationToken) {
+    async fn report(&self, repository: RepositoryId, damaged_keys: &[ObjectKey], cancel: &CancellationToken) {
         if self.is_isolated() {
-            // Only a quorum confirms damage. The findings are saved, and a later job reports them.
+            // Only a quorum confirms damage. The findings are saved, and a later operation reports them.
             if self.locations.has_read_primary() {
-                self.report_damage(repository, found, damage::BRIEF_TIMEOUT).await;
+                self.report_damage(repository, damaged_keys, damage::BRIEF_TIMEOUT).await;
             }
         } else if self.locations.has_read_primary() {
-            self.report_damage_until_cancelled(repository, found, cancel).await;
+            self.report_damage_until_cancelled(repository, damaged_keys, cancel).await;
         } else if self.locations.reads_copy() {
-            self.report_damage_in_copy(repository, found, cancel).await;
+            self.report_damage_in_copy(repository, damaged_keys, cancel).await;
         }
     }
 

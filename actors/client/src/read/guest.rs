@@ -56,21 +56,21 @@ impl Guest {
         let share = listed.shares.first().ok_or_else(|| Failure::corrupt("the orchestrator returned no share"))?;
         let excerpt = token.open(&share.sealed).map_err(Failure::from)?;
         let domain = excerpt.commit.domain;
-        let trusting = &link;
+        let link_ref = &link;
         let fetched = link.exchange(|peer| async move {
             let signed = peer.call(wire::Configure {}, configuration::TIMEOUT).await?;
-            let read = Configuration::read(signed, &trusting.trust(), &domain);
+            let read = Configuration::read(signed, &link_ref.trust(), &domain);
             let mut configuration = read.map_err(|failure| Failure::retry(failure.message))?;
             Ok((configuration.ask_secrets(&peer).await?, configuration))
         });
-        let (index, configuration) = fetched.await?;
+        let (index_keys, configuration) = fetched.await?;
         let storage = configuration.storage_of(&excerpt.commit.repository)?.clone();
         let domain = Domain { repository: storage.repository, ..configuration.domain };
         let snapshot = super::record(Snapshot::of_excerpt(&excerpt)?);
         let objects =
             TicketedObjects::new(env, link.clone(), env.storages.ticketed(&storage)?, storage.repository, None);
         let has_stopped = super::shares::has_stopped(&excerpt);
-        let keys = Keys::of_guest(excerpt, domain, index, env.rng.array())?;
+        let keys = Keys::of_guest(excerpt, domain, index_keys, env.rng.array())?;
         Ok(Self { link, context: Context::new(env, Arc::new(objects), Arc::new(keys)), snapshot, has_stopped })
     }
 }

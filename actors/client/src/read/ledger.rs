@@ -26,8 +26,8 @@ pub(super) async fn list_forgotten(
     link: &Link,
     client: ClientId,
 ) -> Result<Vec<(SnapshotRecord, Option<Forgotten>)>, Failure> {
-    let all = actors_net::listings::review(link, client, None).await?.snapshots.items;
-    Ok(all.into_iter().filter_map(|it| Some((it.record, Some(*it.disposition?.forgotten()?)))).collect())
+    let reviewed = actors_net::listings::review(link, client, None).await?.snapshots.items;
+    Ok(reviewed.into_iter().filter_map(|item| Some((item.record, Some(*item.disposition?.forgotten()?)))).collect())
 }
 
 /// A client's forgotten snapshots whose ids begin with `prefix`. Filtering early saves a request for each other purged

@@ -96,23 +96,22 @@ impl Agent {
 
     /// Fetches and caches the user's excerpt of a snapshot. Returns `None` if the snapshot has nothing of this user.
     async fn excerpt(&self, id: SnapshotId) -> Result<Option<Excerpt>, Failure> {
-        let known = self.known().excerpts.get(&id).cloned();
-        if let Some(excerpt) = known {
+        let cache = self.known().excerpts.get(&id).cloned();
+        if let Some(excerpt) = cache {
             return Ok(excerpt);
         }
         let answer: Option<OwnExcerpt> = self.trees.call(&Request::Files(FileRequest::Excerpt(id))).await?;
         let is_granted = |own: &OwnExcerpt| own.excerpt.path.0 == repo::GRANTED_EXCERPT_PATH.as_bytes();
         let answer = answer.filter(|own| is_granted(own) || !self.is_granted_only);
 
-        let mut known = self.known();
+        let mut cache = self.known();
         let excerpt = answer.as_ref().map(|own| own.excerpt.clone());
         if let Some(own) = answer {
-            known.nodes.extend(own.excerpt.nodes.iter().map(|node| (chunk::id_of(&node.0), node.clone())));
-            known
-                .last
-                .insert(Source { client: own.excerpt.commit.client, repository: own.excerpt.commit.repository }, own);
+            cache.nodes.extend(own.excerpt.nodes.iter().map(|node| (chunk::id_of(&node.0), node.clone())));
+            let source = Source { client: own.excerpt.commit.client, repository: own.excerpt.commit.repository };
+            cache.last.insert(source, own);
         }
-        known.excerpts.insert(id, excerpt.clone());
+        cache.excerpts.insert(id, excerpt.clone());
         Ok(excerpt)
     }
 }
@@ -124,21 +123,21 @@ impl Reader for LocalReader {
         let KnownSnapshots { list, isolation } = self.agent.snapshots().await?;
         self.agent.known().isolation = isolation;
         self.agent.known().of_clones = list.of_clones.into_iter().collect();
-        let current = list.records.last().map(Source::of);
-        let mut offline = BTreeSet::new();
+        let current_source = list.records.last().map(Source::of);
+        let mut failed_sources = BTreeSet::new();
         let mut own = Vec::new();
         for record in list.records {
             let source = Source::of(&record);
-            if offline.contains(&source) {
+            if failed_sources.contains(&source) {
                 continue;
             }
             match self.agent.excerpt(record.id).await {
                 Ok(None) => {}
                 Ok(Some(_)) => own.push(record),
                 Err(failure) if matches!(failure.code, Code::Corrupt | Code::NotFound) => own.push(record),
-                Err(failure) if failure.code != Code::Unavailable && Some(source) != current => {
+                Err(failure) if failure.code != Code::Unavailable && Some(source) != current_source => {
                     tracing::warn!(%failure, "older snapshots, in another storage or under other keys, are left out");
-                    offline.insert(source);
+                    failed_sources.insert(source);
                 }
                 Err(failure) => return Err(failure),
             }
@@ -227,7 +226,7 @@ impl Relay for SourceRelay {
     }
 }
 
-/// The storage of a job that has no access to one.
+/// The storage of a reader that has no access to one.
 struct NoObjects;
 
 #[env::boxed]

@@ -1,6 +1,6 @@
 //! Read operations on a client's snapshots, such as restore, `ls`, diff and verify.
 //!
-//! Invariant: all readers run the same jobs, so a snapshot that restores with orchestrators also restores without.
+//! Invariant: all readers run the same code, so a snapshot that restores with orchestrators also restores without.
 
 pub(super) mod copies;
 mod enrolled;
@@ -87,7 +87,7 @@ pub trait Reader: Send + Sync {
     fn policy(&self) -> Option<Layers> {
         None
     }
-    /// The job context for a snapshot and its client's earlier ones. That client may be this machine's former identity.
+    /// The context for a snapshot and its client's earlier ones. That client may be this machine's former identity.
     async fn reading(&mut self, snapshot: &SnapshotRecord) -> Result<Context, RepoError>;
     /// Whether both snapshots can be read with one context.
     fn reads_alike(&self, one: &SnapshotRecord, other: &SnapshotRecord) -> bool {
@@ -95,7 +95,7 @@ pub trait Reader: Send + Sync {
     }
     /// The index segments that locate a snapshot's chunks.
     async fn segments(&self, snapshot: &SnapshotRecord) -> Result<Segments, RepoError>;
-    /// Like `reading`, without the fallback to a storage's copies, which would hide damage.
+    /// Like `context_to_read`, without the fallback to a storage's copies, which would hide damage.
     async fn context_to_verify(&mut self, snapshot: &SnapshotRecord) -> Result<Context, RepoError> {
         self.reading(snapshot).await
     }
@@ -103,7 +103,7 @@ pub trait Reader: Send + Sync {
     async fn segments_to_verify(&self, snapshot: &SnapshotRecord) -> Result<Segments, RepoError> {
         self.segments(snapshot).await
     }
-    /// Objects that earlier jobs found damaged. They are tried last.
+    /// Objects that earlier operations found damaged. They are tried last.
     fn damaged(&self, _: RepositoryId) -> Vec<ObjectKey> {
         Vec::new()
     }
@@ -113,7 +113,7 @@ pub trait Reader: Send + Sync {
     fn restore_publisher(&self) -> Option<RestorePublisher> {
         None
     }
-    /// The places that may still have the data that the last job could not read.
+    /// The places that may still have the data that the last operation could not read.
     fn rescue(&self) -> Rescue {
         Rescue::AnyCopy
     }
@@ -174,10 +174,10 @@ pub trait Reader: Send + Sync {
     async fn show_all(&mut self, snapshots: &[SnapshotRecord]) -> Result<Vec<Result<Snapshot, RepoError>>, RepoError> {
         let mut shown = Vec::new();
         let alike: Vec<_> = snapshots.chunk_by(|one, next| self.reads_alike(one, next)).collect();
-        for some in alike {
-            let Some(first) = some.first() else { continue };
+        for group in alike {
+            let Some(first) = group.first() else { continue };
             let context = self.reading(first).await?;
-            let objects: Vec<_> = some.iter().map(|snapshot| snapshot.commit.object).collect();
+            let objects: Vec<_> = group.iter().map(|snapshot| snapshot.commit.object).collect();
             shown.extend(repo::show_all(&context, &objects).await);
         }
         Ok(shown)
@@ -206,10 +206,10 @@ pub trait Reader: Send + Sync {
     ) -> Result<(), RepoError> {
         let context = self.reading(snapshot).await?;
         let segments = self.segments(snapshot).await?;
-        let job = ListJob { snapshot: snapshot.commit.object, segments, path, recursive };
-        let done = repo::ls_measured(&context, job, sizes, visit).await;
+        let parameters = ListJob { snapshot: snapshot.commit.object, segments, path, recursive };
+        let result = repo::ls_measured(&context, parameters, sizes, visit).await;
         report_found(self, snapshot, &context).await;
-        done
+        result
     }
 
     /// Restores.
@@ -220,9 +220,9 @@ pub trait Reader: Send + Sync {
         cancel: CancellationToken,
     ) -> Result<RestoreOutcome, RepoError> {
         let repository = request.snapshot.repository;
-        let (done, found) = PreparedRestore::new(self, request, cancel.clone()).await?.run(progress).await;
-        self.report(repository, &found, &cancel).await;
-        done
+        let (result, damaged_keys) = PreparedRestore::new(self, request, cancel.clone()).await?.run(progress).await;
+        self.report(repository, &damaged_keys, &cancel).await;
+        result
     }
 
     /// Restores the parts of one folder in turn, and adds up their outcomes.
@@ -273,12 +273,14 @@ pub trait Reader: Send + Sync {
                 "these snapshots are in different storages: compare two from the same storage",
             ));
         }
-        let context = self.reading(if before.commit.lease > after.commit.lease { before } else { after }).await?;
+        // A snapshot's context also reads its client's earlier snapshots.
+        let later = if before.commit.lease > after.commit.lease { before } else { after };
+        let context = self.reading(later).await?;
         let segments = self.segments(after).await?;
-        let job = DiffJob { before: before.commit.object, after: after.commit.object, segments, path };
-        let done = repo::diff(&context, job, visit).await;
+        let parameters = DiffJob { before: before.commit.object, after: after.commit.object, segments, path };
+        let result = repo::diff(&context, parameters, visit).await;
         report_found(self, after, &context).await;
-        done
+        result
     }
 
     /// Verifies snapshots of one client: their structure, and as much data as `read` says.
@@ -286,33 +288,35 @@ pub trait Reader: Send + Sync {
         &mut self,
         snapshots: &[SnapshotRecord],
         read: ReadData,
-        means: JobLimits,
+        limits: JobLimits,
         progress: Arc<Progress>,
         cancel: CancellationToken,
     ) -> Result<VerifyReport, RepoError> {
-        let (Some(any), Some(last)) = (snapshots.first(), snapshots.last()) else { return Ok(VerifyReport::default()) };
-        let mut segments = self.segments_to_verify(any).await?;
+        let (Some(first), Some(last)) = (snapshots.first(), snapshots.last()) else {
+            return Ok(VerifyReport::default());
+        };
+        let mut segments = self.segments_to_verify(first).await?;
         let mut repeats_left = VERIFY_REPEATS_MAX;
         loop {
             let context = self.context_to_verify(last).await?;
             let damaged = context.damaged.clone();
-            let job = VerifyJob {
+            let parameters = VerifyJob {
                 snapshots: snapshots.iter().map(|snapshot| snapshot.commit.object).collect(),
                 segments: segments.clone(),
                 read,
-                memory_bytes: means.memory_bytes,
-                downloads: means.transfers,
+                memory_bytes: limits.memory_bytes,
+                downloads: limits.transfers,
                 cancel: cancel.clone(),
             };
-            let mut done = tokio::select! {
-                done = repo::verify(context, job, progress.clone()) => done,
+            let mut result = tokio::select! {
+                result = repo::verify(context, parameters, progress.clone()) => result,
                 () = cancel.cancelled() => Err(RepoError::cancelled()),
             };
             // A prune may have replaced and deleted objects meanwhile. That looks like damage that costs no file.
-            if let Ok(report) = &mut done
+            if let Ok(report) = &mut result
                 && !report.is_sound()
-                && report.damages.iter().all(|it| it.cost == repo::Cost::Nothing)
-                && let Ok(current) = self.segments_to_verify(any).await
+                && report.damages.iter().all(|damage| damage.cost == repo::Cost::Nothing)
+                && let Ok(current) = self.segments_to_verify(first).await
                 && !current.includes(&segments)
             {
                 if repeats_left > 0 {
@@ -328,17 +332,17 @@ pub trait Reader: Send + Sync {
                     report.damages_count = 0;
                 }
             }
-            self.report(any.repository, &damaged.found(), &cancel).await;
-            return done;
+            self.report(first.repository, &damaged.found(), &cancel).await;
+            return result;
         }
     }
 }
 
-/// Reports the damage that a short job has found, if there is any.
+/// Reports the damage that a short operation has found, if there is any.
 async fn report_found<R: Reader + ?Sized>(reader: &R, snapshot: &SnapshotRecord, context: &Context) {
-    let found = context.damaged.found();
-    if !found.is_empty() {
-        reader.report(snapshot.repository, &found, &CancellationToken::new()).await;
+    let damaged_keys = context.damaged.found();
+    if !damaged_keys.is_empty() {
+        reader.report(snapshot.repository, &damaged_keys, &CancellationToken::new()).await;
     }
 }
 

@@ -11,7 +11,7 @@ use repo::{CancellationToken, Context, Kind, Objects, Progress, RepoError, Resto
 use super::{Reader, RestoreRequest, running::RestorePublisher};
 use crate::Client;
 
-/// A restore job with its keys and index segments.
+/// A restore with its keys and index segments.
 pub(crate) struct PreparedRestore {
     context: Context,
     job: RestoreJob,
@@ -29,7 +29,7 @@ impl PreparedRestore {
         for key in reader.damaged(request.snapshot.repository) {
             context.damaged.note_earlier(key);
         }
-        let job = RestoreJob {
+        let parameters = RestoreJob {
             segments: reader.segments(&request.snapshot).await?,
             snapshot: request.snapshot.commit.object,
             path: request.path,
@@ -39,37 +39,37 @@ impl PreparedRestore {
             downloads: request.limits.transfers,
             cancel,
         };
-        let publisher = reader.restore_publisher().filter(|_| job.options.dry_run.is_none());
-        Ok(Self { context, job, rescue: reader.rescue(), publisher })
+        let publisher = if parameters.options.dry_run.is_none() { reader.restore_publisher() } else { None };
+        Ok(Self { context, job: parameters, rescue: reader.rescue(), publisher })
     }
 
     /// Returns the outcome, and the objects that were found missing or damaged.
     #[env::boxed]
     pub async fn run(self, progress: Arc<Progress>) -> (Result<RestoreOutcome, RepoError>, Vec<ObjectKey>) {
-        let Self { mut context, job, rescue, mut publisher } = self;
+        let Self { mut context, job: parameters, rescue, mut publisher } = self;
         let objects = context.objects.clone();
         let clock = context.clock.clone();
         context.objects = Arc::new(RetryingObjects { objects, clock, progress: progress.clone() });
         let damaged = context.damaged.clone();
-        let cancel = job.cancel.clone();
+        let cancel = parameters.cancel.clone();
         let host = context.host.clone();
         let is_waiting = || progress.waiting().is_some();
-        let done = tokio::select! {
+        let result = tokio::select! {
             never = host.keep_awake("A restore is running", &is_waiting) => match never {},
             never = Box::pin(publish(publisher.as_mut(), &progress)) => match never {},
-            done = repo::restore_with_total(context, job, progress.clone()) => done,
+            result = repo::restore_with_total(context, parameters, progress.clone()) => result,
             () = cancel.cancelled() => Err(RepoError::cancelled()),
         };
         if let Some(publisher) = publisher {
             Box::pin(publisher.end()).await;
         }
-        if done.as_ref().is_ok_and(|outcome| outcome.has_damage) {
+        if result.as_ref().is_ok_and(|outcome| outcome.has_damage) {
             progress.warn(format!(
                 "Some stored data is missing or damaged. {rescue} Then restore again. Otherwise another snapshot may \
                  have the files."
             ));
         }
-        (done, damaged.found())
+        (result, damaged.found())
     }
 }
 
@@ -83,10 +83,11 @@ impl Client {
         // The type is erased, because the agent's future would be nested too deeply for the compiler.
         Box::pin(async move {
             let repository = request.snapshot.repository;
-            let job = PreparedRestore { publisher: None, ..PreparedRestore::new(self, request, cancel.clone()).await? };
-            let (done, found) = job.run(Arc::default()).await;
-            Reader::report(self, repository, &found, &cancel).await;
-            done
+            let prepared =
+                PreparedRestore { publisher: None, ..PreparedRestore::new(self, request, cancel.clone()).await? };
+            let (result, damaged_keys) = prepared.run(Arc::default()).await;
+            Reader::report(self, repository, &damaged_keys, &cancel).await;
+            result
         })
     }
 }
@@ -116,17 +117,17 @@ impl Objects for RetryingObjects {
     }
 
     async fn get(&self, key: &ObjectKey, range: Option<Range<u64>>) -> Result<Bytes, RepoError> {
-        let give_up = self.clock.monotonic() + TIMEOUT;
-        let mut waited = false;
+        let deadline = self.clock.monotonic() + TIMEOUT;
+        let mut has_waited = false;
         loop {
             match self.objects.get(key, range.clone()).await {
-                Err(error) if error.kind == Kind::Retry && self.clock.monotonic() < give_up => {
+                Err(error) if error.kind == Kind::Retry && self.clock.monotonic() < deadline => {
                     self.progress.wait_for(Some(error.full_message()));
-                    waited = true;
+                    has_waited = true;
                     self.clock.sleep(PAUSE).await;
                 }
                 done => {
-                    if waited {
+                    if has_waited {
                         self.progress.wait_for(None);
                     }
                     return done;

@@ -25,7 +25,8 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The last sample of the restore that is running on this machine.
 pub fn running_restore(env: &Env) -> Option<RunningRestore> {
     // Testing the lock would create its file, so that comes second.
-    state::RESTORE_PROGRESS.load(&*env.disk).filter(|_| state::RESTORE_LOCK.is_held(&*env.disk))
+    let restore = state::RESTORE_PROGRESS.load(&*env.disk)?;
+    state::RESTORE_LOCK.is_held(&*env.disk).then_some(restore)
 }
 
 /// Publishes the progress of one restore of a client.

@@ -84,7 +84,7 @@ impl Client {
     /// Creates a share. The token alone is enough to read it.
     #[env::boxed]
     pub async fn share(&mut self, new: NewShare) -> Result<ShareToken, RepoError> {
-        let (offers, _) = self.shares_now().await?;
+        let (offer_count, _) = self.shares_now().await?;
         let salt = self.env.rng.array();
         if new.follows {
             let guest = self.share_token(&salt)?.guest();
@@ -92,7 +92,7 @@ impl Client {
             let following = Following { guest, salt, series: new.snapshot.commit.series, path, expires: new.expires };
             self.change_following(|all| all.push(following)).await?;
         }
-        self.put_share(offers, salt, new).await
+        self.put_share(offer_count, salt, new).await
     }
 
     /// Lists the unexpired shares.
@@ -105,13 +105,13 @@ impl Client {
     #[env::boxed]
     pub async fn end_share(&self, token: &ShareToken) -> Result<(), Failure> {
         self.change_following(|all| all.retain(|following| following.guest != token.guest())).await?;
-        let (offers, _) = self.shares_now().await?;
-        self.offer(offers, token, None).await
+        let (offer_count, _) = self.shares_now().await?;
+        self.offer(offer_count, token, None).await
     }
 
     /// Moves the following shares to this snapshot. An error does not fail the backup.
-    pub(crate) async fn renew_shares(&mut self, made: &SnapshotId) {
-        if let Err(error) = self.renew_all(made).await {
+    pub(crate) async fn renew_shares(&mut self, new_snapshot: &SnapshotId) {
+        if let Err(error) = self.renew_all(new_snapshot).await {
             tracing::warn!(
                 error = error.full_message(),
                 "cannot update the shares; they stay unchanged until the next backup"
@@ -119,28 +119,28 @@ impl Client {
         }
     }
 
-    /// Moves the shares that follow the snapshot `made` to it, and marks those that can no longer follow.
-    async fn renew_all(&mut self, made: &SnapshotId) -> Result<(), RepoError> {
+    /// Moves the shares that follow `new_snapshot` to it, and marks those that can no longer follow.
+    async fn renew_all(&mut self, new_snapshot: &SnapshotId) -> Result<(), RepoError> {
         let following = self.following();
         if following.is_empty() {
             return Ok(());
         }
-        let (mut offers, shares) = self.shares_now().await?;
+        let (mut offer_count, shares) = self.shares_now().await?;
         let records = self.snapshots().await?;
-        let Some(snapshot) = records.iter().find(|snapshot| snapshot.id == *made) else { return Ok(()) };
+        let Some(snapshot) = records.iter().find(|snapshot| snapshot.id == *new_snapshot) else { return Ok(()) };
 
         for Following { guest, salt, series, path, expires } in following {
             let Some(own) = shares.iter().find(|own| own.token.guest() == guest) else { continue };
             let path: PathBuf = OsStr::from_bytes(&path.0).into();
-            let followed = records.iter().rfind(|record| record.commit.series == series);
-            match self.step(followed, snapshot, &path).await? {
+            let newest_in_series = records.iter().rfind(|record| record.commit.series == series);
+            match self.step(newest_in_series, snapshot, &path).await? {
                 Step::Stay => continue,
                 Step::Stop => {}
                 Step::Move => {
                     let new = NewShare { snapshot: snapshot.clone(), path: path.clone(), follows: true, expires };
-                    match self.put_share(offers, salt, new).await {
+                    match self.put_share(offer_count, salt, new).await {
                         Ok(_) => {
-                            offers += 1;
+                            offer_count += 1;
                             if series != snapshot.commit.series {
                                 self.follow_series(&guest, snapshot.commit.series).await?;
                             }
@@ -160,47 +160,48 @@ impl Client {
                 let mut excerpt = own.excerpt.clone();
                 excerpt.more.set(STOPPED, &());
                 let share = Share { salt, expires, sealed: own.token.seal(&excerpt) };
-                self.offer(offers, &own.token, Some((share, SnapshotId(excerpt.object.hash.0)))).await?;
-                offers += 1;
+                self.offer(offer_count, &own.token, Some((share, SnapshotId(excerpt.object.hash.0)))).await?;
+                offer_count += 1;
             }
         }
         Ok(())
     }
 
-    /// Decides what the snapshot `made` means for a share of `path`. `followed` is the newest of the share's series.
+    /// Decides what `new_snapshot` means for a share of `path`. `newest_in_series` is the newest of the share's series.
     async fn step(
         &mut self,
-        followed: Option<&SnapshotRecord>,
-        made: &SnapshotRecord,
+        newest_in_series: Option<&SnapshotRecord>,
+        new_snapshot: &SnapshotRecord,
         path: &Path,
     ) -> Result<Step, RepoError> {
-        let Some(followed) = followed else { return Ok(Step::Stop) };
-        if followed.commit.series == made.commit.series {
+        let Some(newest_in_series) = newest_in_series else { return Ok(Step::Stop) };
+        if newest_in_series.commit.series == new_snapshot.commit.series {
             return Ok(Step::Move);
         }
-        let job = followed.commit.series.job();
+        let job = newest_in_series.commit.series.job();
         let is_job_off = self.policy().is_some_and(|policy| policy.jobs().iter().all(|other| other.name.id() != job));
-        if job != made.commit.series.job() && !is_job_off {
+        if job != new_snapshot.commit.series.job() && !is_job_off {
             return Ok(Step::Stay);
         }
 
-        let earlier = self.show(followed).await?;
+        let earlier = self.show(newest_in_series).await?;
         if is_job_off {
             // Named paths can be backed up without any job.
             return Ok(if job.is_some() || is_of_policy(&earlier) { Step::Stop } else { Step::Stay });
         }
-        let later = self.show(made).await?;
+        let later = self.show(new_snapshot).await?;
         let shared = |snapshot| Region::of(repo::sources(snapshot)).intersection(&Region::of([path.into()]));
-        let before = shared(&earlier);
-        let now = shared(&later);
+        let shared_before = shared(&earlier);
+        let shared_now = shared(&later);
         if !is_of_policy(&earlier) {
             // Nothing says whether the same paths will be named again. Their next backup ends the mark.
-            return Ok(if before.minus(&now).is_empty() { Step::Stop } else { Step::Stay });
+            let covers_share = shared_before.minus(&shared_now).is_empty();
+            return Ok(if covers_share { Step::Stop } else { Step::Stay });
         }
         if !is_of_policy(&later) {
             return Ok(Step::Stay);
         }
-        let adds_no_source = !now.is_empty() && now.minus(&before).is_empty();
+        let adds_no_source = !shared_now.is_empty() && shared_now.minus(&shared_before).is_empty();
         Ok(if adds_no_source { Step::Move } else { Step::Stop })
     }
 
@@ -231,31 +232,37 @@ impl Client {
 
     /// Returns the number of committed offers, and the unexpired shares.
     async fn shares_now(&self) -> Result<(u64, Vec<OwnShare>), Failure> {
-        let wire::Shares { offers, shares, .. } = self.link.call(wire::ListShares {}).await?;
+        let wire::Shares { offers: offer_count, shares, .. } = self.link.call(wire::ListShares {}).await?;
         let now = self.env.clock.now();
         let own = shares.into_iter().filter(|share| share.expires > now).map(|share| {
             let token = self.share_token(&share.salt)?;
             Ok(OwnShare { excerpt: token.open(&share.sealed)?, token, share })
         });
-        Ok((offers, own.collect::<Result<_, Failure>>()?))
+        Ok((offer_count, own.collect::<Result<_, Failure>>()?))
     }
 
-    async fn put_share(&mut self, offers: u64, salt: [u8; 16], new: NewShare) -> Result<ShareToken, RepoError> {
+    async fn put_share(&mut self, offer_count: u64, salt: [u8; 16], new: NewShare) -> Result<ShareToken, RepoError> {
         let NewShare { snapshot, path, follows, expires } = new;
         let context = self.reading(&snapshot).await?;
         let segments = self.segments(&snapshot).await?;
         let data_dir = self.env.disk.location().into();
-        let job = ExcerptJob { snapshot: snapshot.commit.object, segments, path, follows, data_dir };
-        let excerpt = repo::excerpt(&context, job).await?;
+        let parameters = ExcerptJob { snapshot: snapshot.commit.object, segments, path, follows, data_dir };
+        let excerpt = repo::excerpt(&context, parameters).await?;
         let token = self.share_token(&salt)?;
-        self.offer(offers, &token, Some((Share { salt, expires, sealed: token.seal(&excerpt) }, snapshot.id))).await?;
+        self.offer(offer_count, &token, Some((Share { salt, expires, sealed: token.seal(&excerpt) }, snapshot.id)))
+            .await?;
         Ok(token)
     }
 
-    /// Signs and sends the offer after the `offers` committed so far. Without a `share`, it revokes the token's share.
-    async fn offer(&self, offers: u64, token: &ShareToken, share: Option<(Share, SnapshotId)>) -> Result<(), Failure> {
+    /// Signs and sends the next offer. Without a `share`, it revokes the token's share.
+    async fn offer(
+        &self,
+        offer_count: u64,
+        token: &ShareToken,
+        share: Option<(Share, SnapshotId)>,
+    ) -> Result<(), Failure> {
         let client = self.enrollment.client;
-        let number = offers.saturating_add(1);
+        let number = offer_count.saturating_add(1);
         let (share, snapshot) = share.unzip();
         let mut offer = Offer { client, number, guest: token.guest(), share, more: Default::default() };
         if let Some(snapshot) = &snapshot {

@@ -23,15 +23,15 @@ pub(crate) fn lapsed(env: &Env) -> u64 {
 impl Client {
     /// Records the cloud-only items of a named job's run. The run itself has its other unread items.
     pub(crate) async fn record_cloud_only(&self, job: &JobName, outcome: &Outcome) {
-        let series = torn_files::series(&[job.as_str().into()]);
-        self.record_count(&state::CLOUD_ONLY, Some(series), outcome.not_stored.cloud_only).await;
+        let digest = torn_files::series(&[job.as_str().into()]);
+        self.record_count(&state::CLOUD_ONLY, Some(digest), outcome.not_stored.cloud_only).await;
     }
 
     /// Records the unread items of a backup, as [`Self::record_torn_files`] does its torn files.
-    pub(crate) async fn record_unread(&self, series: Option<Series>, outcome: &Outcome) {
-        self.record_count(&state::CLOUD_ONLY, series, outcome.not_stored.cloud_only).await;
+    pub(crate) async fn record_unread(&self, digest: Option<Series>, outcome: &Outcome) {
+        self.record_count(&state::CLOUD_ONLY, digest, outcome.not_stored.cloud_only).await;
         // The run of a plain backup by policy has its lapsed paths among its problems.
-        let lapsed = if series.is_some() { outcome.shortfall.lapsed } else { 0 };
-        self.record_count(&state::LAPSED, series, lapsed).await;
+        let lapsed = if digest.is_some() { outcome.shortfall.lapsed } else { 0 };
+        self.record_count(&state::LAPSED, digest, lapsed).await;
     }
 }

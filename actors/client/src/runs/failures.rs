@@ -40,10 +40,10 @@ pub(super) async fn add_run(
 ) -> (Option<Finished>, Option<UnixMillis>) {
     let jobs = JobLog::load(env);
     let recorded = jobs.runs_of(env, &RunLog::load(env), &job.name);
-    let known = load(env);
-    let mut all = known.clone();
-    all.retain(|name, _| name.is_main() || jobs.named.contains_key(name));
-    let mut open = all.remove(&job.name).unwrap_or_default();
+    let saved_failures = load(env);
+    let mut failures = saved_failures.clone();
+    failures.retain(|name, _| name.is_main() || jobs.named.contains_key(name));
+    let mut open = failures.remove(&job.name).unwrap_or_default();
 
     // An older release does not keep this file, so the job's recorded run has the last word.
     match recorded.backup.filter(|last| !RunOutcome::of(&last.run).protects()) {
@@ -54,22 +54,25 @@ pub(super) async fn add_run(
         }
         Some(_) => {}
     }
-    let sources = sources.filter(|_| job.is_run_by_hand()).map(|paths| digest(paths, finished.run.at));
-    if !job.is_run_by_hand() {
+    let sources = if job.is_run_by_hand() {
+        sources.map(|paths| digest(paths, finished.run.at))
+    } else {
+        // Any run of a scheduled job replaces all of its failures.
         for failure in &mut open {
             failure.sources = None;
         }
-    }
+        None
+    };
     let lapse_secs = job.values.overdue_after().map_or(LAPSE_SECS, |overdue| overdue.as_secs());
     apply(&mut open, sources, finished, lapse_secs);
 
     let worst = open.iter().map(|failure| &failure.last).max_by_key(|last| (last.run.failed.is_some(), last.run.at));
     let result = (worst.cloned(), oldest_start(&open));
     if !open.is_empty() {
-        all.insert(job.name.clone(), open);
+        failures.insert(job.name.clone(), open);
     }
-    if all != known
-        && let Err(failure) = state::FAILURES.change(env, |stored| *stored = all).await
+    if failures != saved_failures
+        && let Err(failure) = state::FAILURES.change(env, |stored| *stored = failures).await
     {
         tracing::warn!(%failure, "cannot save which sources have failed");
     }

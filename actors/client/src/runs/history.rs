@@ -29,12 +29,12 @@ pub(crate) fn find(env: &Env, key: &RunKey) -> Option<PastRun> {
 }
 
 /// Adds a backup that has just ended.
-pub(crate) async fn add(env: &Env, job: &JobName, finished: &Finished, stored: Option<&Outcome>) {
+pub(crate) async fn add(env: &Env, job: &JobName, finished: &Finished, outcome: Option<&Outcome>) {
     let record = RunRecord {
-        lease: stored.map(|stored| stored.facts.lease),
+        lease: outcome.map(|outcome| outcome.facts.lease),
         duration_ms: Some(env.clock.now().since(finished.run.at)),
-        bytes: stored.map(|stored| stored.stats.bytes_source),
-        bytes_stored: stored.map(|stored| stored.stats.bytes_stored),
+        bytes: outcome.map(|outcome| outcome.stats.bytes_source),
+        bytes_stored: outcome.map(|outcome| outcome.stats.bytes_stored),
         ..RunRecord::new(job.id(), finished.run)
     };
     let past = PastRun { record, details: finished.details.clone() };
@@ -46,10 +46,10 @@ pub(crate) async fn add(env: &Env, job: &JobName, finished: &Finished, stored: O
 /// Adds a run, merges it with the job's previous one if it repeats that, and trims the history.
 fn append(history: &mut Vec<PastRun>, mut past: PastRun) {
     if let Some(last) = history.iter().rposition(|earlier| earlier.record.key.job == past.record.key.job)
-        && let Some(both) = run_history::repeated(&history[last].record, &past.record)
+        && let Some(merged) = run_history::repeated(&history[last].record, &past.record)
     {
         history.remove(last);
-        past.record = both;
+        past.record = merged;
     }
     history.push(past);
     run_history::trim(history, |past| &past.record, RECENT_RUNS);

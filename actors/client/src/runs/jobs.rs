@@ -105,10 +105,10 @@ impl JobLog {
 
 /// Records which jobs the policy has.
 pub(crate) async fn follow_jobs(env: &Env, jobs: &[Job]) -> Result<(), Failure> {
-    let known = JobLog::load(env);
-    let mut current = known.clone();
+    let saved = JobLog::load(env);
+    let mut current = saved.clone();
     current.follow(jobs);
-    if current == known { Ok(()) } else { state::JOBS.change(env, |log| log.follow(jobs)).await }
+    if current == saved { Ok(()) } else { state::JOBS.change(env, |log| log.follow(jobs)).await }
 }
 
 /// Records the status of a job's next run.
@@ -146,18 +146,18 @@ pub(crate) async fn save_run(
     job: &Job,
     sources: Option<&[PathBuf]>,
     finished: &mut Finished,
-    stored: Option<&Outcome>,
+    outcome: Option<&Outcome>,
 ) -> Result<(), Failure> {
     let timetable = job.values.backups(client, env.host.time_zone());
     let span = (finished.run.at, env.clock.now());
-    let retry = finished.run.failed.map(|_| job.values.retry);
-    let series = stored.map(|stored| stored.facts.series);
+    let retry_delay = finished.run.failed.map(|_| job.values.retry);
+    let series = outcome.map(|outcome| outcome.facts.series);
     let (open_failure, failing_since) = failures::add_run(env, job, sources, finished).await;
     if job.name.is_main() {
         keep_last_complete(env, RunLog::load(env).backup.map(|last| last.run), &finished.run).await;
         save_main_series(env, series).await;
         let record = |log: &mut RunLog| {
-            finished.run.missed = timetable.note(&mut log.backups, span, retry);
+            finished.run.missed = timetable.note(&mut log.backups, span, retry_delay);
             log.backup = Some(finished.clone());
         };
         return RunLog::change(env, record).await;
@@ -165,13 +165,17 @@ pub(crate) async fn save_run(
 
     let record = |log: &mut JobLog| {
         let runs = log.named.entry(job.name.clone()).or_default();
-        finished.run.missed = timetable.note(&mut runs.schedule, span, retry);
-        let recorded = open_failure.filter(|_| job.is_run_by_hand()).unwrap_or_else(|| finished.clone());
+        finished.run.missed = timetable.note(&mut runs.schedule, span, retry_delay);
+        // Only a job that is run by hand has runs of different sources, of which a good one must not hide the rest.
+        let recorded = match open_failure {
+            Some(failure) if job.is_run_by_hand() => failure,
+            _ => finished.clone(),
+        };
         let run = recorded.run;
         runs.backup = Some(recorded);
         runs.failing_since = failing_since;
         runs.series = series.or(runs.series);
-        runs.torn_files = stored.map_or(runs.torn_files, torn_files::count);
+        runs.torn_files = outcome.map_or(runs.torn_files, torn_files::count);
         if RunOutcome::of(&run).protects() {
             runs.last_complete = Some(run.at);
         }

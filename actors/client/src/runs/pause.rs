@@ -14,7 +14,11 @@ pub fn user_pause(env: &Env) -> Option<UnixMillis> {
 
 /// The end of all pauses that are in force, whether an admin or a user has asked for them.
 pub fn paused_until(env: &Env, log: &RunLog) -> Option<UnixMillis> {
-    log.paused.filter(|_| log.is_paused(env.clock.now())).max(user_pause(env))
+    let admins_pause = match log.paused {
+        Some(until) if log.is_paused(env.clock.now()) => Some(until),
+        _ => None,
+    };
+    admins_pause.max(user_pause(env))
 }
 
 pub(crate) async fn save_user_pause(env: &Env, until: UnixMillis) -> Result<(), Failure> {

@@ -10,7 +10,8 @@ use crate::{Client, policy::Followed, state};
 
 /// Builds the status report for the orchestrators from the run log and the current policy.
 pub(crate) fn report(env: &Env, followed: Option<&Followed>) -> ClientReport {
-    let (policy, not_understood) = followed.map_or((0, 0), |it| (it.number, it.layers.resolve().not_understood()));
+    let (policy, not_understood) =
+        followed.map_or((0, 0), |current| (current.number, current.layers.resolve().not_understood()));
     let log = RunLog::load(env);
     let report = ClientReport {
         agent: AGENT.into(),
@@ -29,7 +30,7 @@ pub(crate) fn report(env: &Env, followed: Option<&Followed>) -> ClientReport {
         .with_running_orders(&log.unanswered)
         .with_jobs(&JobLog::load(env).reports(env))
         .with_restore_orders()
-        .with_unfinished_recovery(state::RECOVERY_JOB.load(&*env.disk).flatten().map(|job| job.used))
+        .with_unfinished_recovery(state::RECOVERY_JOB.load(&*env.disk).flatten().map(|recovery| recovery.used))
         .with_passed_checks(&checks.passed())
         .with_damaged_copy(checks.damaged_copy())
         .with_system(env.files.system())

@@ -48,13 +48,13 @@ impl Counts {
         self.named.values().map(|(_, count)| *count).fold(self.by_policy, u64::max)
     }
 
-    /// Records the count of a backup. A plain backup by policy, which has no `series`, replaces all counts. Any other
+    /// Records the count of a backup. A plain backup by policy, which has no `digest`, replaces all counts. Any other
     /// replaces only that of the same paths, and drops expired ones.
-    fn after_backup(mut self, series: Option<Series>, count: u64, now: UnixMillis) -> Self {
-        let Some(series) = series else { return Self { by_policy: count, named: BTreeMap::new() } };
-        self.named.retain(|other, (at, _)| *other != series && now < at.plus_secs(NAMED_SECS));
+    fn after_backup(mut self, digest: Option<Series>, count: u64, now: UnixMillis) -> Self {
+        let Some(digest) = digest else { return Self { by_policy: count, named: BTreeMap::new() } };
+        self.named.retain(|other, (at, _)| *other != digest && now < at.plus_secs(NAMED_SECS));
         if count > 0 && self.named.len() < NAMED_MAX {
-            self.named.insert(series, (now, count));
+            self.named.insert(digest, (now, count));
         }
         self
     }
@@ -75,24 +75,24 @@ pub(crate) fn totals(env: &Env) -> TornFiles {
 }
 
 impl Client {
-    /// Records the torn files of a backup, under the backup lock. `series` is `None` for a plain backup by policy, whose
-    /// caller sends the report.
-    pub(crate) async fn record_torn_files(&self, series: Option<Series>, outcome: &Outcome) {
-        self.record_count(&state::TORN_FILES, series, count(outcome)).await;
+    /// Records the torn files of a backup, under the backup lock. `digest` is `None` for a plain backup by policy,
+    /// whose caller sends the report.
+    pub(crate) async fn record_torn_files(&self, digest: Option<Series>, outcome: &Outcome) {
+        self.record_count(&state::TORN_FILES, digest, count(outcome)).await;
     }
 
     /// Records a count of a backup in a file of [`Counts`].
-    pub(super) async fn record_count(&self, file: &StateFile<Counts>, series: Option<Series>, count: u64) {
+    pub(super) async fn record_count(&self, file: &StateFile<Counts>, digest: Option<Series>, count: u64) {
         let before = Counts::load(&self.env, file);
-        let counts = before.clone().after_backup(series, count, self.env.clock.now());
+        let counts = before.clone().after_backup(digest, count, self.env.clock.now());
         if counts == before {
             return;
         }
-        let mut done = file.save(&self.env, counts).await;
-        if done.is_ok() && series.is_some() {
-            done = self.record_runs().await;
+        let mut result = file.save(&self.env, counts).await;
+        if result.is_ok() && digest.is_some() {
+            result = self.record_runs().await;
         }
-        if let Err(failure) = done {
+        if let Err(failure) = result {
             tracing::warn!(%failure, file = file.name, "cannot report a count of files that need attention");
         }
     }

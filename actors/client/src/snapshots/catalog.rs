@@ -111,7 +111,7 @@ impl Catalog {
         let records = reader.snapshots().await?;
         let uncommitted = reader.uncommitted();
         let listing: Listing = list(&mut **reader, &records, &uncommitted, &self.filter).await?.into();
-        let ids = |listing: &Listing| listing.iter().map(|it| it.record.id).collect::<BTreeSet<_>>();
+        let ids = |listing: &Listing| listing.iter().map(|entry| entry.record.id).collect::<BTreeSet<_>>();
         let listed = ids(&listing);
         let mut state = self.state();
         if !listed.is_subset(&ids(&state.listing)) {
@@ -132,7 +132,7 @@ impl Catalog {
 
     /// The listed snapshot with this id.
     pub fn get(&self, id: &SnapshotId) -> Option<ListedSnapshot> {
-        self.snapshots().iter().find(|it| it.record.id == *id).cloned()
+        self.snapshots().iter().find(|entry| entry.record.id == *id).cloned()
     }
 
     /// The conditions on the listed snapshots and on `latest`.
@@ -148,8 +148,8 @@ impl Catalog {
     }
 
     async fn records_from(&self, reader: &dyn Reader) -> Result<Arc<[SnapshotRecord]>, RepoError> {
-        let known = self.state().records.clone();
-        if let Some(records) = known {
+        let cached = self.state().records.clone();
+        if let Some(records) = cached {
             return Ok(records);
         }
         let records = reader.snapshots().await?;
@@ -268,11 +268,11 @@ impl Catalog {
                 let mut reader = self.reader().await?;
                 PreparedRestore::new(&mut **reader, request, cancel.clone()).await?
             };
-            let (done, found) = Box::pin(prepared.run(progress.clone())).await;
+            let (result, damaged_keys) = Box::pin(prepared.run(progress.clone())).await;
             if let Ok(reader) = self.reader().await {
-                reader.report(repository, &found, &cancel).await;
+                reader.report(repository, &damaged_keys, &cancel).await;
             }
-            outcome.merge(done?);
+            outcome.merge(result?);
         }
         Ok(outcome)
     }
@@ -291,9 +291,9 @@ impl Catalog {
         for group in std::mem::take(&mut state.groups) {
             state.retire(&group);
         }
-        for (repository, found) in state.damaged {
-            if !found.is_empty() {
-                reader.report(repository, &Vec::from_iter(found), &CancellationToken::new()).await;
+        for (repository, damaged_keys) in state.damaged {
+            if !damaged_keys.is_empty() {
+                reader.report(repository, &Vec::from_iter(damaged_keys), &CancellationToken::new()).await;
             }
         }
         reader.close().await

@@ -44,7 +44,9 @@ impl SearchResults {
 
     /// The snapshot to restore a version from: the newest complete one of this machine, or else the newest.
     pub fn source_of<'a>(&'a self, version: &'a Version) -> Option<&'a ListedSnapshot> {
-        self.snapshots_of(version).rfind(|it| it.can_be_latest()).or_else(|| self.snapshots_of(version).next_back())
+        self.snapshots_of(version)
+            .rfind(|listed| listed.can_be_latest())
+            .or_else(|| self.snapshots_of(version).next_back())
     }
 }
 

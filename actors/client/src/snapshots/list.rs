@@ -51,5 +51,9 @@ pub async fn list(
         record,
         contents,
     });
-    Ok(listed.filter(|it| it.contents.as_ref().ok().is_none_or(|it| filter.accepts_manifest(&it.manifest))).collect())
+    let is_accepted = |listed: &ListedSnapshot| match &listed.contents {
+        Ok(snapshot) => filter.accepts_manifest(&snapshot.manifest),
+        Err(_) => true,
+    };
+    Ok(listed.filter(is_accepted).collect())
 }

@@ -12,7 +12,8 @@ use repo::{Change, Kind, RepoError, Snapshot, View};
 use super::Scope;
 use crate::Reader;
 
-/// The time for which each step may delay a command. The job itself waits much longer for a storage that is offline.
+/// The time for which each step may delay a command. The command itself waits much longer for a storage that is
+/// offline.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The parts of a manifest that are compared.
@@ -62,7 +63,12 @@ pub(super) async fn find(
             Err(error) => failure = Some(error),
         }
     }
-    if let Some(path) = path.filter(|path| path.parent().is_some() && !losses.is_empty() && failure.is_none()) {
+    let can_narrow = !losses.is_empty() && failure.is_none();
+    // Every loss affects the root.
+    if can_narrow
+        && let Some(path) = path
+        && path.parent().is_some()
+    {
         losses = Box::pin(affecting(reader, scope, losses, selected, path)).await;
     }
     let first_loss_at = losses.iter().map(|loss| loss.earlier.taken_at()).min();
@@ -95,12 +101,10 @@ async fn read_sizes(
 /// Turns the earlier snapshots that a search has found into losses. Held ones are found even if no manifest was read.
 fn larger_or_held(search: &ShrinkageSearch<'_>, selected: &SnapshotRecord) -> Vec<Loss> {
     let kind_of = |earlier: &SnapshotRecord| {
+        let is_same_series = earlier.commit.series == selected.commit.series;
         if earlier.is_held() {
             LossKind::Held
-        } else if selected.looks_attacked()
-            && !earlier.looks_attacked()
-            && earlier.commit.series == selected.commit.series
-        {
+        } else if is_same_series && selected.looks_attacked() && !earlier.looks_attacked() {
             LossKind::Attacked
         } else {
             LossKind::Shrank

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use control::snapshots::{Caution, SnapshotRef, in_time_order};
-use protocol::{ids::SnapshotId, path::Path};
+use protocol::{ids::SnapshotId, path::Path, replicated::SnapshotRecord};
 
 use super::{Scope, cautions, losses, select::choose};
 use crate::Reader;
@@ -32,8 +32,9 @@ pub(super) async fn overview(reader: &mut dyn Reader, scope: &Scope<'_>, path: O
     let mut newest = in_time_order(scope.own(reader));
     newest.reverse();
     let newest_of_all = newest.first().copied();
-    newest
-        .retain(|snapshot| snapshot.commit.complete && (scope.filter.is_empty() || scope.contents(snapshot).is_some()));
+    // A listing has only the snapshots that match the filter.
+    let matches_filter = |snapshot: &SnapshotRecord| scope.filter.is_empty() || scope.contents(snapshot).is_some();
+    newest.retain(|snapshot| snapshot.commit.complete && matches_filter(snapshot));
     let mut series = BTreeSet::new();
     newest.retain(|snapshot| series.insert(snapshot.commit.series));
     newest.truncate(SERIES_COMPARED_MAX);
@@ -44,13 +45,13 @@ pub(super) async fn overview(reader: &mut dyn Reader, scope: &Scope<'_>, path: O
     cautions.extend(unreadable);
 
     // A former storage may be offline, so only a listing that has already read its manifests covers it.
-    let current = newest.first().map(|snapshot| snapshot.repository);
-    newest.retain(|snapshot| Some(snapshot.repository) == current || scope.contents(snapshot).is_some());
+    let current_repository = newest.first().map(|snapshot| snapshot.repository);
+    newest.retain(|snapshot| Some(snapshot.repository) == current_repository || scope.contents(snapshot).is_some());
     let mut reported_earlier = BTreeSet::new();
     for snapshot in newest {
-        let mut found = Box::pin(losses::find(reader, scope, snapshot, path)).await;
-        found.retain(|caution| caution.loss().is_none_or(|loss| reported_earlier.insert(loss.earlier.id)));
-        cautions.extend(found);
+        let mut loss_cautions = Box::pin(losses::find(reader, scope, snapshot, path)).await;
+        loss_cautions.retain(|caution| caution.loss().is_none_or(|loss| reported_earlier.insert(loss.earlier.id)));
+        cautions.extend(loss_cautions);
         // Each further series would wait for the same outage.
         if matches!(cautions.last(), Some(Caution::Uncompared { .. })) {
             break;

@@ -97,14 +97,14 @@ impl PartSearch<'_> {
         // The selected snapshot comes first, so the others supply only its gaps.
         let mut records = vec![self.selected];
         let mut snapshots = vec![selected];
-        let mut current = BTreeSet::new();
+        let mut current_ids = BTreeSet::new();
         for newest_first in candidates {
-            let shown = read_manifests(reader, &newest_first, policy.as_ref(), &mut parts.error).await;
-            current.extend(current_snapshots(shown.iter().map(|(_, snapshot)| snapshot), policy.as_ref()));
+            let readable = read_manifests(reader, &newest_first, policy.as_ref(), &mut parts.error).await;
+            current_ids.extend(current_snapshots(readable.iter().map(|(_, snapshot)| snapshot), policy.as_ref()));
             let mut seen_jobs = BTreeSet::new();
-            for (record, snapshot) in shown {
+            for (record, snapshot) in readable {
                 let is_newest_of_job = seen_jobs.insert(record.commit.series.job());
-                let is_usable = (is_newest_of_job || current.contains(&record.id)) && !repo::is_stream(&snapshot);
+                let is_usable = (is_newest_of_job || current_ids.contains(&record.id)) && !repo::is_stream(&snapshot);
                 let overlaps = repo::sources(&snapshot).any(|source| wanted.overlaps(&source));
                 if is_usable && overlaps && !records.contains(&record) {
                     records.push(record);
@@ -116,7 +116,7 @@ impl PartSearch<'_> {
             return Ok(parts);
         }
 
-        let mut state = LastState::new(&snapshots).within(&wanted).completing_from(current);
+        let mut state = LastState::new(&snapshots).within(&wanted).completing_from(current_ids);
         while let Some(index) = state.next_needed() {
             if reader.reads_alike(self.selected, records[index]) {
                 state.add(index, &view).await?;
@@ -130,10 +130,11 @@ impl PartSearch<'_> {
         for layer in state.layers() {
             let snapshot = records[layer.index].clone();
             let is_on_request = is_on_request(&snapshot, policy.as_ref());
-            if layer.index == 0 || is_on_request {
+            let is_selected = layer.index == 0;
+            if is_selected || is_on_request {
                 parts.ceded = parts.ceded.minus(&layer.region);
             }
-            if layer.index > 0 {
+            if !is_selected {
                 let job = job_of(&snapshots[layer.index]);
                 parts.found.push(Part { snapshot, job, region: Arc::new(layer.region), is_on_request });
             }
@@ -149,7 +150,8 @@ impl PartSearch<'_> {
         let mut own = in_time_order(self.records);
         own.retain(|record| {
             let is_usable = record.commit.complete && by_time.accepts_record(record);
-            record.id == self.selected.id || is_usable && (!is_shared || reader.made(record))
+            let is_own = || !is_shared || reader.made(record);
+            record.id == self.selected.id || (is_usable && is_own())
         });
         let Some(position) = own.iter().position(|record| record.id == self.selected.id) else {
             return Default::default();
@@ -181,15 +183,15 @@ async fn read_manifests<'a>(
     policy: Option<&Layers>,
     error: &mut Option<RepoError>,
 ) -> Vec<(&'a SnapshotRecord, Snapshot)> {
-    let mut shown = Vec::new();
+    let mut readable = Vec::new();
     for record in records {
         match reader.show(record).await {
-            Ok(snapshot) => shown.push((*record, snapshot)),
+            Ok(snapshot) => readable.push((*record, snapshot)),
             Err(_) if is_on_request(record, policy) => {}
             Err(cause) => *error = Some(cause),
         }
     }
-    shown
+    readable
 }
 
 async fn view_of(reader: &mut dyn Reader, record: &SnapshotRecord) -> Result<View, RepoError> {
@@ -222,7 +224,9 @@ pub fn current_snapshots<'a>(
             continue;
         }
         current.insert(snapshot.id);
-        if SeriesNote::of(&snapshot.manifest).is_none_or(|note| note.is_of_policy && !note.has_own_exclusions) {
+        let is_of_policy =
+            SeriesNote::of(&snapshot.manifest).is_none_or(|note| note.is_of_policy && !note.has_own_exclusions);
+        if is_of_policy {
             finished_jobs.insert(series.job());
         }
     }

@@ -31,19 +31,21 @@ pub(super) async fn newest_with(
     // older candidate restarts the count, so the other paths are checked again.
     let mut confirmed = 0;
     let mut remaining = paths.iter().cycle();
-    while let Some(path) = remaining.next().filter(|_| confirmed < paths.len()) {
-        let found = match search(reader, &candidates[position..], path).await {
+    while confirmed < paths.len()
+        && let Some(path) = remaining.next()
+    {
+        let matches = match search(reader, &candidates[position..], path).await {
             Err(SelectError::NoMatch(NoMatch::PathNotFound(path))) if position > 0 => {
                 return Err(NoMatch::PathApart(path).into());
             }
-            found => found?,
+            matches => matches?,
         };
-        let skipped = match found.whole {
+        let skipped = match matches.whole {
             Some(whole) => whole,
-            None => part_of_main(reader, &candidates[position..], path, found.first).await,
+            None => part_of_main(reader, &candidates[position..], path, matches.first).await,
         };
         if position == 0 || skipped > 0 {
-            caution = passed_over(&candidates[position..], path, &found, skipped).or(caution);
+            caution = passed_over(&candidates[position..], path, &matches, skipped).or(caution);
         }
         confirmed = if skipped == 0 { confirmed + 1 } else { 1 };
         position += skipped;
@@ -58,12 +60,12 @@ async fn part_of_main(reader: &mut dyn Reader, candidates: &[&SnapshotRecord], p
     }
     let mut of_main = candidates.to_vec();
     of_main.retain(|snapshot| snapshot.commit.series.job().is_none());
-    let Ok(found) = search(reader, &of_main, path).await else { return first };
-    candidates.iter().position(|snapshot| snapshot.id == of_main[found.first].id).unwrap_or(first)
+    let Ok(matches) = search(reader, &of_main, path).await else { return first };
+    candidates.iter().position(|snapshot| snapshot.id == of_main[matches.first].id).unwrap_or(first)
 }
 
 /// Explains why a newer candidate was not selected. It is no news that another job lacks the path.
-fn passed_over(candidates: &[&SnapshotRecord], path: &Path, found: &Found, selected: usize) -> Option<Caution> {
+fn passed_over(candidates: &[&SnapshotRecord], path: &Path, matches: &Found, selected: usize) -> Option<Caution> {
     let chosen = candidates[selected];
     let older_than = |newer: &SnapshotRecord| OlderForPath {
         path: path.into(),
@@ -71,8 +73,8 @@ fn passed_over(candidates: &[&SnapshotRecord], path: &Path, found: &Found, selec
         selected: chosen.id,
         at: chosen.taken_at(),
     };
-    if found.whole.is_some_and(|whole| whole != found.first) {
-        return Some(Caution::PathPartlyInNewer(older_than(candidates[found.first])));
+    if matches.whole.is_some_and(|whole| whole != matches.first) {
+        return Some(Caution::PathPartlyInNewer(older_than(candidates[matches.first])));
     }
     let newest = candidates[..selected].iter().find(|newer| is_same_job(newer, chosen))?;
     Some(Caution::PathOnlyInOlder(older_than(newest)))
@@ -84,18 +86,18 @@ async fn search(reader: &mut dyn Reader, candidates: &[&SnapshotRecord], path: &
     let mut first = None;
     let mut start = 0;
     for group in groups {
-        let found = match search_group(reader, group, path).await {
+        let matches = match search_group(reader, group, path).await {
             Err(_) if first.is_some() => break,
-            found => found?,
+            matches => matches?,
         };
-        if let Some((position, real)) = found.behind_link {
+        if let Some((position, real)) = matches.behind_link {
             if first.is_some() {
                 break;
             }
             return Err(NoMatch::BehindLink { path: path.to_owned(), real, snapshot: group[position].id }.into());
         }
-        first = first.or(found.first.map(|position| start + position));
-        if let (Some(first), Some(whole)) = (first, found.whole) {
+        first = first.or(matches.first.map(|position| start + position));
+        if let (Some(first), Some(whole)) = (first, matches.whole) {
             return Ok(Found { first, whole: Some(start + whole) });
         }
         start += group.len();

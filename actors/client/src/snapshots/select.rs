@@ -195,7 +195,9 @@ async fn count_back<'a>(
         return Err(NoMatch::FilteredOut.into());
     }
     let (position, caution) = newest_with(reader, candidates, paths).await?;
-    cautions.extend(caution.filter(|_| steps == 0));
+    if steps == 0 {
+        cautions.extend(caution);
+    }
 
     let mut series = candidates[position..].to_vec();
     series.retain(|snapshot| snapshot.commit.series == candidates[position].commit.series);

@@ -267,7 +267,7 @@ declare! {
 
     // These have formats of their own, so the modules that read them carry out the response.
 
-    /// The `Profile`, under `PROFILE_LOCK`.
+    /// The `ClientProfile`, under `PROFILE_LOCK`.
     pub static KEYS: Entry = Entry { name: client_files::KEYS, response: Refuse };
     /// A redb database of uncommitted packs, under `BACKUP_LOCK`.
     pub static JOURNAL: Entry = Entry { name: "journal", response: Warn("resetting the journal of uploaded packs") };
@@ -325,7 +325,7 @@ declare! {
 pub static KEY_LOCKS: [Lock; 4] = [NODE_LOCK, BACKUP_LOCK, PROFILE_LOCK, ENROLL_LOCK];
 
 /// The files that move a client to a new system. Without the state of clone detection, it would seem to be a copy.
-/// Without the job, its first report would end an unfinished recovery.
+/// Without the stored recovery, its first report would end an unfinished recovery.
 pub const IDENTITY_FILES: [&str; 3] = [client_files::PRESENCE, RECOVERY_JOB_NAME, client_files::KEYS];
 
 const RECOVERY_JOB_NAME: &str = "recovery-job";
@@ -348,7 +348,7 @@ pub enum Response {
     Warn(&'static str),
     /// Each backup warns until a person deletes the file, because something may have to be cleaned up by hand.
     WarnAndKeep,
-    /// The one job that uses the file warns, and starts without it.
+    /// The one command that uses the file warns, and starts without it.
     WarnOnUse,
     /// The content is never read.
     Harmless,
@@ -362,11 +362,11 @@ pub fn entries() -> impl Iterator<Item = Entry> {
 }
 
 /// Takes the backup lock, if nobody has it, and resets any damaged state files.
-pub(crate) fn try_lock_backups(env: &Env, me: &str) -> Result<Option<Box<dyn Guard>>, Failure> {
+pub(crate) fn try_lock_backups(env: &Env, holder_name: &str) -> Result<Option<Box<dyn Guard>>, Failure> {
     let Some(guard) = BACKUP_LOCK.try_take(&*env.disk)? else { return Ok(None) };
     repair(&*env.disk);
     // The file is only informational, so a full disk must not fail the backup.
-    let _ = BACKUP_HOLDER.write(&*env.disk, &me.to_owned());
+    let _ = BACKUP_HOLDER.write(&*env.disk, &holder_name.to_owned());
     Ok(Some(guard))
 }
 

@@ -64,7 +64,7 @@ impl TicketedObjects {
                 return Err(error);
             }
             self.report_wait(Some(&error));
-            // An object that was unreadable before gets one attempt in each round, so this is its only pause.
+            // An object that was unreadable before gets one attempt in each round, so this is its only delay.
             pause(&self.env, ATTEMPTS_MAX).await;
         }
     }

@@ -58,7 +58,7 @@ pub struct TicketedObjects {
     /// Whether that copy only stands in for the primary, so that the user has not named it.
     is_fallback: bool,
     upload_settings: Option<UploadSettings>,
-    /// Whether a read-only job has logged its wait.
+    /// Whether a read-only operation has logged its wait.
     is_wait_logged: AtomicBool,
     read_tickets: Mutex<BTreeMap<ObjectKey, ReadTicket>>,
     read_failures: ReadFailures,

@@ -11,7 +11,7 @@ use repo::{Kind, RepoError};
 
 use super::TicketedObjects;
 
-/// Attempts at one object before the storage is given up: about a minute of pauses.
+/// Attempts at one object before the storage is given up: about a minute of delays.
 pub const ATTEMPTS_MAX: u32 = 10;
 /// No further attempt is made after this long: attempts that stall are slow to fail.
 pub const TIMEOUT: Duration = Duration::from_secs(180);
@@ -35,7 +35,7 @@ impl TicketedObjects {
         self.retry_within(budget, attempt).await.map_err(AttemptError::error)
     }
 
-    /// The backup's outage timeout, or zero for a read-only job.
+    /// The backup's outage timeout, or zero for a read-only operation.
     pub(super) fn outage_timeout(&self) -> Duration {
         self.upload_settings.as_ref().map_or(Duration::ZERO, |upload_settings| upload_settings.timeout)
     }
@@ -57,7 +57,7 @@ impl TicketedObjects {
         let refusal_deadline = began + budget.refusal_timeout;
 
         loop {
-            let link = self.link.report();
+            let link_before = self.link.report();
             let error = match attempt().await {
                 Ok(done) => {
                     if failures + refusals > 0 {
@@ -70,7 +70,7 @@ impl TicketedObjects {
                     refusals += 1;
                     // An orchestrator whose clock is wrong gives tickets that no storage takes.
                     if refusals == REFUSALS_MAX {
-                        self.link.fail_over(&link).await;
+                        self.link.fail_over(&link_before).await;
                     }
                     // Keep waiting until the deadline, because an admin may be replacing the credential.
                     if refusals > REFUSALS_MAX && self.env.clock.monotonic() >= refusal_deadline {
@@ -105,7 +105,7 @@ impl TicketedObjects {
         }
     }
 
-    /// Shows the reason for a wait, or its end if `error` is `None`. A read-only job logs only the start of each wait.
+    /// Shows the reason for a wait, or its end if `error` is `None`. A reader logs only the start of each wait.
     pub(super) fn report_wait(&self, error: Option<&RepoError>) {
         match &self.upload_settings {
             Some(upload_settings) => upload_settings.progress.wait_for(error.map(RepoError::full_message)),
@@ -119,17 +119,17 @@ impl TicketedObjects {
     }
 
     fn log_wait(&self, error: &RepoError) {
-        let what = match &self.serving_advice {
+        let reason = match &self.serving_advice {
             Some(advice) if error.is_unconnected() => format!("{}. {advice}", error.full_message()),
             _ => error.full_message(),
         };
         match &self.copy_name {
-            Some(name) if self.is_fallback => tracing::warn!("the copy {name:?} does not answer: {what}"),
+            Some(name) if self.is_fallback => tracing::warn!("the copy {name:?} does not answer: {reason}"),
             Some(name) => tracing::warn!(
-                "waiting for the copy {name:?}: {what}. If the copy is a disk that is mounted on this machine, stop \
+                "waiting for the copy {name:?}: {reason}. If the copy is a disk that is mounted on this machine, stop \
                  this command, and give --from-storage MOUNT_POINT instead of --from-copy and --orchestrator"
             ),
-            None => tracing::warn!("waiting for the storage: {what}"),
+            None => tracing::warn!("waiting for the storage: {reason}"),
         }
     }
 }

@@ -75,10 +75,10 @@ impl TicketedObjects {
     /// Verifies an object that already exists. The usual cause is a lost response, but it may be a truncated upload.
     async fn verify_existing(&self, key: &ObjectKey, body: &Bytes) -> Result<(), AttemptError> {
         probe::sometimes("an object exists already when it is stored");
-        let (range, expected) = tail(body);
+        let (range, expected_tail) = tail(body);
         // This read takes no permit, because the reads that hold them may be waiting for this upload.
         match self.get_without_permit(key, Some(range)).await {
-            Ok(found) if found == expected => Ok(()),
+            Ok(stored_tail) if stored_tail == expected_tail => Ok(()),
             Ok(_) => Err(AttemptError::Permanent(RepoError::corrupt(format!(
                 "the storage holds different content under the name {key} and refuses to replace it: contact its \
                  administrator"
@@ -97,9 +97,9 @@ fn tail(body: &[u8]) -> (Range<u64>, &[u8]) {
     (start as u64..body.len() as u64 + 1, body.get(start..).unwrap_or_default())
 }
 
-/// Whether a ticket, whose destination is `to`, matches this object and length.
-fn ticket_matches(ticket: &PutTicket, to: Option<&str>, key: &ObjectKey, len: usize) -> bool {
-    to == Some(&*key.to_string()) && ticket.hash == key.name.hash && ticket.len == len as u64
+/// Whether a ticket, whose destination is `destination`, matches this object and length.
+fn ticket_matches(ticket: &PutTicket, destination: Option<&str>, key: &ObjectKey, len: usize) -> bool {
+    destination == Some(&*key.to_string()) && ticket.hash == key.name.hash && ticket.len == len as u64
 }
 
 #[cfg(test)]

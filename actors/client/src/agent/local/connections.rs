@@ -44,12 +44,12 @@ impl Slots {
     /// Counts a new connection. Returns `None` if the user's limit or the total limit is reached.
     fn take(&self, user: Option<UserId>) -> Option<Slot> {
         let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let own = counts.get(&user).copied().unwrap_or(0);
-        let all: usize = counts.values().sum();
-        if own >= limits::LOCAL_CONNECTIONS_PER_USER_MAX || all >= limits::LOCAL_CONNECTIONS_MAX {
+        let of_user = counts.get(&user).copied().unwrap_or(0);
+        let total: usize = counts.values().sum();
+        if of_user >= limits::LOCAL_CONNECTIONS_PER_USER_MAX || total >= limits::LOCAL_CONNECTIONS_MAX {
             return None;
         }
-        counts.insert(user.clone(), own + 1);
+        counts.insert(user.clone(), of_user + 1);
         Some(Slot { slots: self.clone(), user })
     }
 }
@@ -113,11 +113,11 @@ async fn serve(server: &Server, mut stream: Box<dyn LocalStream>, mut slot: Slot
             Ok(request) => server.answer(&mut caller, request).await,
             Err(failure) => Err(failure),
         };
-        let is_paced = answer.is_err() || !reads_files;
+        let needs_delay = answer.is_err() || !reads_files;
         let frame = answer.unwrap_or_else(|failure| local::frame(&Err::<(), Failure>(failure)));
         write_all(&mut *stream, &frame).await?;
         drop(frame);
-        if is_paced {
+        if needs_delay {
             server.env.clock.sleep(ANSWER_DELAY).await;
         }
         body = read_frame(&mut *stream).await?;

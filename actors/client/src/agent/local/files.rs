@@ -35,7 +35,7 @@ use crate::{
 const ORCHESTRATOR_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time between two checks of whether the catalog is still in use.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
-/// The pause after a request that may have asked an orchestrator, so that a user cannot flood it through the agent.
+/// The delay after a request that may have asked an orchestrator, so that a user cannot flood it through the agent.
 const ORCHESTRATOR_PAUSE: Duration = Duration::from_millis(100);
 
 /// Serves the files of all users.
@@ -76,11 +76,11 @@ impl OwnFiles {
         // The semaphore is never closed, and serves its waiters in order.
         let _turn = self.turns.acquire().await;
         let is_listing = matches!(request, FileRequest::Snapshots | FileRequest::KnownSnapshots);
-        let answered = Box::pin(self.read(user, request)).await;
-        if is_listing || answered.is_err() {
+        let answer = Box::pin(self.read(user, request)).await;
+        if is_listing || answer.is_err() {
             self.env.clock.sleep(ORCHESTRATOR_PAUSE).await;
         }
-        answered.map_err(|error| redact(&error))
+        answer.map_err(|error| redact(&error))
     }
 
     async fn read(&self, user: &LocalUser, request: FileRequest) -> Result<Vec<u8>, RepoError> {
@@ -142,6 +142,7 @@ impl OwnFiles {
 
 /// Frees the catalog's memory and connection, and reports the damage that it has met.
 async fn close_when_idle(env: Env, open: Arc<Mutex<Option<OpenCatalog>>>) {
+    // Each test clears the mark, so the catalog closes after one whole interval without a request.
     let is_idle = |open: &mut OpenCatalog| !std::mem::take(&mut open.was_used) && Arc::strong_count(&open.catalog) == 1;
     loop {
         env.clock.sleep(IDLE_TIMEOUT).await;
@@ -164,9 +165,11 @@ async fn list(catalog: &Catalog) -> Result<KnownSnapshots, RepoError> {
         let unreplicated = reader.unlisted().into_iter().filter_map(|unlisted| unlisted.record);
         (records, reader.is_isolated().then(|| unreplicated.collect()))
     };
-    let is_read = |listed: &&ListedSnapshot| !listed.contents.as_ref().is_err_and(|error| error.kind == Kind::Retry);
-    let in_catalog: BTreeSet<SnapshotId> = catalog.snapshots().iter().filter(is_read).map(|it| it.record.id).collect();
-    if in_catalog != records.iter().map(|record| record.id).collect() {
+    let needs_retry = |listed: &ListedSnapshot| listed.contents.as_ref().is_err_and(|error| error.kind == Kind::Retry);
+    let in_catalog: BTreeSet<SnapshotId> =
+        catalog.snapshots().iter().filter(|listed| !needs_retry(listed)).map(|listed| listed.record.id).collect();
+    let in_ledger: BTreeSet<SnapshotId> = records.iter().map(|record| record.id).collect();
+    if in_catalog != in_ledger {
         let listing = catalog.refresh().await?;
         // A snapshot may have expired between the two listings.
         let listed: BTreeSet<SnapshotId> = listing.iter().map(|listed| listed.record.id).collect();
@@ -178,7 +181,7 @@ async fn list(catalog: &Catalog) -> Result<KnownSnapshots, RepoError> {
         record.commit.segments.clear();
         record.adopted.clear();
     }
-    let of_clones = catalog.snapshots().iter().filter(|listed| !listed.is_own).map(|it| it.record.id).collect();
+    let of_clones = catalog.snapshots().iter().filter(|listed| !listed.is_own).map(|listed| listed.record.id).collect();
     Ok(KnownSnapshots { list: SnapshotList { records, of_clones }, isolation })
 }
 

@@ -37,40 +37,46 @@ pub(super) struct Homes {
 }
 
 impl Homes {
-    /// The coverage of a user's home, if it can be determined in time. An offline agent may lack the `current` policy.
+    /// The coverage of a user's home, if it can be determined in time. An offline agent may lack the `current_policy`.
     pub async fn coverage(
         &self,
         env: &Env,
         accounts: Arc<dyn LocalListener>,
         user: UserId,
-        current: Option<Layers>,
+        current_policy: Option<Layers>,
         last_complete: Option<UnixMillis>,
     ) -> Option<HomeCoverage> {
-        let followed = last_complete.and_then(|at| runs::policy_of_backup(env, at));
+        let last_backup_policy = last_complete.and_then(|at| runs::policy_of_backup(env, at));
         let mut all_runs = JobRuns::load_all(env);
         all_runs.retain(|(_, runs)| runs.last_complete.is_some());
         let files = env.files.clone();
         let examine = move || {
             let home = accounts.account(&user).ok()?.home;
-            let under = |layers: &Layers| under_policy(&*files, layers, &home);
-            let jobs = current.map(|layers| layers.jobs()).unwrap_or_default();
+            let coverage_under = |layers: &Layers| under_policy(&*files, layers, &home);
+            let jobs = current_policy.map(|layers| layers.jobs()).unwrap_or_default();
             let planned: Vec<(JobName, HomeCoverage)> =
-                jobs.into_iter().map(|job| (job.name, under(&job.layers))).collect();
+                jobs.into_iter().map(|job| (job.name, coverage_under(&job.layers))).collect();
 
             // Only `main` saves the policy of its last backup. For a named job, the current one stands in.
             let has_run = |name: &JobName| all_runs.iter().any(|(job, _)| job == name);
-            let by_main =
-                if has_run(&JobName::main()) { followed.as_ref().map(under) } else { Some(HomeCoverage::Outside) };
-            let by_others = planned.iter().filter(|(name, _)| !name.is_main() && has_run(name)).map(|(_, it)| *it);
+            let by_main = if has_run(&JobName::main()) {
+                last_backup_policy.as_ref().map(coverage_under)
+            } else {
+                Some(HomeCoverage::Outside)
+            };
+            let by_others =
+                planned.iter().filter(|(name, _)| !name.is_main() && has_run(name)).map(|(_, coverage)| *coverage);
             // Without the current policy, the coverage is known only if no named job has completed a backup.
-            let is_known = !planned.is_empty() || all_runs.iter().all(|(job, _)| job.is_main());
-            let backed_up = by_main.filter(|_| is_known).map(|by_main| by_others.fold(by_main, Ord::max));
+            let is_coverage_known = !planned.is_empty() || all_runs.iter().all(|(job, _)| job.is_main());
+            let backed_up =
+                if is_coverage_known { by_main.map(|by_main| by_others.fold(by_main, Ord::max)) } else { None };
             HomeCoverage::of(backed_up, planned.iter().map(|(_, coverage)| *coverage).max())
         };
 
         let in_turn = async {
             let turn = self.turn.clone().lock_owned().await;
             let work = move || {
+                // The thread keeps the lock after a timeout, so that no second thread hangs on the same mount.
                 let _turn = turn;
                 examine()
             };
@@ -96,8 +102,8 @@ fn under_policy(files: &dyn Files, layers: &Layers, home: &Path) -> HomeCoverage
     // The home itself may be a symbolic link.
     let mut home = resolve_parents(files, &home.join(ANY_NAME));
     home.pop();
-    let each = request.sources.iter().map(|source| by_source(files, &request.rules, source, &home));
-    each.max().unwrap_or(HomeCoverage::Outside)
+    let by_each_source = request.sources.iter().map(|source| by_source(files, &request.rules, source, &home));
+    by_each_source.max().unwrap_or(HomeCoverage::Outside)
 }
 
 /// The part of a home that a backup of one source stores. Symbolic links in `real_home` are already resolved.
@@ -113,14 +119,17 @@ fn by_source(files: &dyn Files, rules: &Rules, source: &Path, real_home: &Path) 
     // Patterns apply to the path by which the backup reaches the home.
     let home: PathBuf = source.iter().chain(real_home.iter().skip(real_source.iter().count())).collect();
     let is_excluded = |path: &Path| matches!(rules.pattern_on(source, path, true), Ok(Some((true, _))));
-    let device = |path: &Path| files.stat(path).ok().map(|found| found.device);
+    let device = |path: &Path| files.stat(path).ok().map(|metadata| metadata.device);
     let rules_at_home = rules.path_rules.iter().rfind(|(path, _)| is_within(&home, path)).map(|(_, rules)| rules);
-    let is_skipped_mount = rules_at_home.is_some_and(|it| it.one_file_system) && device(source) != device(&home);
+    let is_skipped_mount =
+        rules_at_home.is_some_and(|at_home| at_home.one_file_system) && device(source) != device(&home);
 
     if is_excluded(&home) || is_skipped_mount {
         HomeCoverage::Outside
     } else if is_excluded(&home.join(ANY_NAME)) {
-        let has_exceptions = rules_at_home.is_some_and(|it| it.patterns.iter().any(|pattern| pattern.starts_with('!')));
+        // Every entry of the home is excluded, so only a `!` pattern can bring a part of it back.
+        let has_exceptions =
+            rules_at_home.is_some_and(|at_home| at_home.patterns.iter().any(|pattern| pattern.starts_with('!')));
         if has_exceptions { HomeCoverage::Partial } else { HomeCoverage::Outside }
     } else {
         HomeCoverage::Covered

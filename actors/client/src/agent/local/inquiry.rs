@@ -66,16 +66,16 @@ struct State {
 impl Inquiry {
     /// The newest answer. The orchestrators are asked, unless they have just been asked.
     pub async fn answer(&self, env: &Env, link: &Link) -> Answer {
-        let pause = |secs| env.clock.now()..env.clock.now().plus_secs(secs);
+        let quiet_for = |secs| env.clock.now()..env.clock.now().plus_secs(secs);
         let mut state = self.state.lock().await;
         if !state.pause.contains(&env.clock.now()) {
             // This also counts an inquiry that is dropped with its connection.
             let is_connected = link.report().connected.is_some();
-            state.pause = pause(if is_connected { SLOW_INTERVAL_SECS } else { INTERVAL_SECS });
+            state.pause = quiet_for(if is_connected { SLOW_INTERVAL_SECS } else { INTERVAL_SECS });
             let timeout = if is_connected { TIMEOUT } else { DISCONNECTED_TIMEOUT };
             if let Some(answer) = inquire_within(env, link, timeout).await {
                 if answer.assessment.as_ref().is_some_and(|assessment| assessment.health.is_some()) {
-                    state.pause = pause(INTERVAL_SECS);
+                    state.pause = quiet_for(INTERVAL_SECS);
                 }
                 state.answer = Some(answer.clone());
                 return answer;
@@ -111,8 +111,8 @@ async fn ask(env: &Env, link: &Link) -> Result<(Assessment, Option<Concern>), Fa
     let health = match link.call(wire::ListClients { after: None }).await {
         Ok(page) => page.items.first().and_then(ClientStatus::health),
         Err(failure) if sentences::lockout(&failure.message).is_some() => {
-            let known = Answer::load(env);
-            return Ok((Assessment::locked_out(env.clock.now(), known.assessment), known.concern));
+            let last_answer = Answer::load(env);
+            return Ok((Assessment::locked_out(env.clock.now(), last_answer.assessment), last_answer.concern));
         }
         // Releases up to 0.4.0 refuse this call from a client.
         Err(failure) if failure.code == Code::Denied => None,

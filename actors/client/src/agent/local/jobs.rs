@@ -19,13 +19,15 @@ pub(super) fn health(
     };
     let own: Vec<JobHealth> = all_runs.iter().map(own).collect();
 
-    let mut jobs = assessment.and_then(|it| it.health.as_ref()).map(|health| health.jobs()).unwrap_or_default();
+    let mut jobs =
+        assessment.and_then(|assessed| assessed.health.as_ref()).map(|health| health.jobs()).unwrap_or_default();
+    // The orchestrators have named no jobs, so the machine's own record supplies the list.
     if jobs.is_empty() && own.iter().any(|job| !job.name.is_main()) {
         jobs = own.iter().map(|job| JobHealth { name: job.name.clone(), ..JobHealth::default() }).collect();
     }
-    let answered = assessment.map_or(now, |assessment| assessment.at);
+    let answered_at = assessment.map_or(now, |assessment| assessment.at);
     let updated = |job: JobHealth| match own.iter().find(|own| own.name == job.name) {
-        Some(own) => with_later_runs(job, own, answered, now),
+        Some(own) => with_later_runs(job, own, answered_at, now),
         None => job,
     };
     jobs.into_iter().map(updated).collect()

@@ -123,17 +123,17 @@ impl Server {
 
     /// Applies and saves the users' part of each policy that arrives.
     async fn follow_policy(&self) {
-        let mut news = self.policy.clone();
+        let mut policy_updates = self.policy.clone();
         loop {
-            let followed = news.borrow_and_update().clone();
-            if let Some(followed) = followed {
-                let terms = self.terms().updated(&followed.layers, self.env.clock.now());
+            let policy = policy_updates.borrow_and_update().clone();
+            if let Some(policy) = policy {
+                let terms = self.terms().updated(&policy.layers, self.env.clock.now());
                 self.terms().clone_from(&terms);
                 if let Err(failure) = self.save(terms).await {
                     tracing::warn!(%failure, "cannot save what the policy lets this machine's users do");
                 }
             }
-            if news.changed().await.is_err() {
+            if policy_updates.changed().await.is_err() {
                 return;
             }
         }
@@ -180,15 +180,17 @@ impl Server {
         }
         // In a container, the page's number has no account.
         let has_number = caller.user.0 == grant.account;
-        if !has_number && !self.account(caller).await.is_ok_and(|account| account.name == grant.account) {
+        let is_grantee = has_number || self.account(caller).await.is_ok_and(|account| account.name == grant.account);
+        if !is_grantee {
             return Ok(None);
         }
 
         let files = self.env.files.clone();
         let configured = self.restore_dir.clone();
+        // The placeholder makes the directory a parent, so that it is resolved even if it is a link itself.
         let resolve = move || configured.map(|directory| repo::resolve_parents(&*files, &directory.join("_")));
-        let inside = run_blocking(&*self.env.blocking, resolve).await;
-        let restore_dir = inside.as_deref().and_then(|path| path.parent());
+        let resolved_child = run_blocking(&*self.env.blocking, resolve).await;
+        let restore_dir = resolved_child.as_deref().and_then(|path| path.parent());
         for folder in &granted {
             folder_grant::check_folder(folder, restore_dir).map_err(Failure::denied)?;
         }
@@ -202,8 +204,8 @@ impl Server {
         }
         let listener = self.listener.clone();
         let user = caller.user.clone();
-        let found = run_blocking(&*self.env.blocking, move || listener.account(&user)).await;
-        let account = found.map_err(|error| Failure::denied(format!("cannot look up your account: {error}")))?;
+        let lookup = run_blocking(&*self.env.blocking, move || listener.account(&user)).await;
+        let account = lookup.map_err(|error| Failure::denied(format!("cannot look up your account: {error}")))?;
         Ok(caller.account.insert(account).clone())
     }
 
@@ -240,18 +242,18 @@ impl Server {
     /// Passes a user's request for a backup to the scheduler, unless it is refused. A request that is already waiting
     /// or running counts as success.
     fn back_up(&self, caller: &Caller) -> Result<(), Failure> {
-        let mut last = self.last_user_backup();
+        let mut last_started = self.last_user_backup();
         let status = self.status(Answer::load(&self.env));
         if status.is_requested {
             return Ok(());
         }
         // The wall clock also counts the time in which a laptop sleeps.
         let now = self.env.clock.now();
-        let since_last = last.filter(|at| *at <= now).map(|at| Duration::from_millis(now.since(at)));
+        let since_last = last_started.filter(|at| *at <= now).map(|at| Duration::from_millis(now.since(at)));
         local_users::check_backup(&status, since_last)?;
 
         tracing::info!(user = caller.user.0, "a user has asked for a backup");
-        *last = Some(now);
+        *last_started = Some(now);
         if let Some(backup) = &self.user_backup {
             backup.request();
         }
@@ -297,9 +299,10 @@ fn saved_status(env: &Env, terms: Terms, is_scheduled: bool, answer: Answer) -> 
     let log = RunLog::load(env);
     let all_runs = JobRuns::load_all(env);
     // While `main` is off, the job that has last been complete stands for the machine.
-    let leading = all_runs.iter().max_by_key(|(job, runs)| (job.is_main(), runs.last_complete)).map(|(_, runs)| runs);
-    let backup = leading.and_then(|runs| runs.backup.as_ref()).map(|last| last.run);
-    let last_complete = leading.and_then(|runs| runs.last_complete);
+    let leading_job =
+        all_runs.iter().max_by_key(|(job, runs)| (job.is_main(), runs.last_complete)).map(|(_, runs)| runs);
+    let backup = leading_job.and_then(|runs| runs.backup.as_ref()).map(|last| last.run);
+    let last_complete = leading_job.and_then(|runs| runs.last_complete);
     let outlook = if is_scheduled { Outlook::of_machine(&all_runs) } else { Default::default() };
     let running = LocalBackup::load(env);
     let mut status = Status {
@@ -327,5 +330,6 @@ fn saved_status(env: &Env, terms: Terms, is_scheduled: bool, answer: Answer) -> 
 }
 
 fn admins_pause(env: &Env, log: &RunLog) -> Option<UnixMillis> {
-    log.paused.filter(|_| log.is_paused(env.clock.now()))
+    let until = log.paused?;
+    log.is_paused(env.clock.now()).then_some(until)
 }

@@ -36,11 +36,11 @@ pub(super) struct Plan {
 
 impl Plan {
     /// Resolves a policy, unless `last` is already its plan.
-    pub fn reuse_or_resolve(last: Option<Self>, followed: Arc<Followed>) -> Self {
-        last.filter(|last| Arc::ptr_eq(&last.followed, &followed)).unwrap_or_else(|| Self {
-            values: Box::new(followed.layers.resolve().values()),
-            jobs: followed.layers.jobs(),
-            followed,
+    pub fn reuse_or_resolve(last: Option<Self>, policy: Arc<Followed>) -> Self {
+        last.filter(|last| Arc::ptr_eq(&last.followed, &policy)).unwrap_or_else(|| Self {
+            values: Box::new(policy.layers.resolve().values()),
+            jobs: policy.layers.jobs(),
+            followed: policy,
         })
     }
 }
@@ -93,13 +93,13 @@ impl Scheduler {
         for job in plan.jobs.iter().filter(|job| running.and_then(Work::job) != Some(&job.name)) {
             let runs = job_log.runs_of(&self.env, &log, &job.name);
             let timetable = job.values.backups(&plan.followed.member.client, self.env.host.time_zone());
-            let follow = |schedule: &mut Runs| {
+            let apply_timetable = |schedule: &mut Runs| {
                 timetable.follow(schedule, || job.values.overdue_after(), now);
                 if with_new_sources.contains(&job.name) {
                     schedule.retry_now(now);
                 }
             };
-            let schedule = self.update_schedule(&job.name, &runs.schedule, follow).await;
+            let schedule = self.update_schedule(&job.name, &runs.schedule, apply_timetable).await;
             let due = timetable.due(&schedule, now);
             let mut outlook = Outlook { next_run: due.map(|due| timetable.start(due, paused_until, now)), waits: None };
             if let Some(due) = due.filter(|due| *due <= now) {
@@ -166,8 +166,8 @@ impl Scheduler {
     }
 
     /// The reason, if any, why a job that is due cannot start.
-    async fn obstacle(&self, followed: &Followed, job: &Job) -> Option<Cause> {
-        if let Some(cause) = self.blocked_by(followed, &job.values).await {
+    async fn obstacle(&self, policy: &Followed, job: &Job) -> Option<Cause> {
+        if let Some(cause) = self.blocked_by(policy, &job.values).await {
             Some(cause)
         } else if !self.has_awaited_path(job).await {
             Some(Cause::WAITS_FOR_PATH)
@@ -186,19 +186,20 @@ impl Scheduler {
         let progress = Arc::<Progress>::default();
         let yields_after = self.turns().yielded.get(&job.name).map_or(0, |(_, bytes)| *bytes);
         let work = Work::Backup { job: &job.name, yields_after, progress: &progress };
-        let performed = Box::pin(self.perform(work, is_scheduled)).await?;
-        if performed.has_yielded {
+        let result = Box::pin(self.perform(work, is_scheduled)).await?;
+        if result.has_yielded {
             self.turns().yielded.insert(job.name.clone(), (self.env.clock.now(), progress.bytes.get()));
         } else {
             self.turns().yielded.remove(&job.name);
         }
-        Some(performed)
+        Some(result)
     }
 
     /// Runs one job, or all that have sources and whose paths are there, whatever their schedules say. Returns their
     /// results as one, or `None` if one could not start.
-    pub(super) async fn back_up_now(&self, plan: &Plan, only: Option<JobName>) -> Option<Performed> {
-        let is_wanted = |job: &&Job| !job.needs_sources() && only.as_ref().is_none_or(|only| *only == job.name);
+    pub(super) async fn back_up_now(&self, plan: &Plan, only_job: Option<JobName>) -> Option<Performed> {
+        let is_wanted =
+            |job: &&Job| !job.needs_sources() && only_job.as_ref().is_none_or(|only_job| *only_job == job.name);
         let mut total = None::<Performed>;
         let mut cause_of_none = Cause::NO_SUCH_JOB;
         for job in plan.jobs.iter().filter(is_wanted) {
@@ -206,17 +207,18 @@ impl Scheduler {
                 cause_of_none = Cause::WAITS_FOR_PATH;
                 continue;
             }
-            let performed = self.back_up_to_the_end(job).await?;
-            let is_stopped = RunOutcome::of(&performed.finished.run) == RunOutcome::Interrupted;
+            let result = self.back_up_to_the_end(job).await?;
+            let is_stopped = RunOutcome::of(&result.finished.run) == RunOutcome::Interrupted;
             match &mut total {
-                Some(total) => total.add(&performed),
-                None => total = Some(performed),
+                Some(total) => total.add(&result),
+                None => total = Some(result),
             }
             if is_stopped {
                 break;
             }
         }
 
+        // This is the result if no job has run.
         let mut nothing = Finished::at(self.env.clock.now());
         nothing.run.failed = Some(cause_of_none);
         Some(total.unwrap_or(Performed { finished: nothing, pause: Duration::ZERO, has_yielded: false }))
@@ -225,19 +227,19 @@ impl Scheduler {
     /// Runs a job that somebody has asked for. Scheduled jobs get their turns between its parts.
     async fn back_up_to_the_end(&self, job: &Job) -> Option<Performed> {
         loop {
-            let performed = self.back_up(job, false).await?;
-            if !performed.has_yielded {
-                return Some(performed);
+            let result = self.back_up(job, false).await?;
+            if !result.has_yielded {
+                return Some(result);
             }
-            self.env.clock.sleep(performed.pause).await;
+            self.env.clock.sleep(result.pause).await;
             // The policy may have got a further job since this one began.
-            let followed = self.policy.borrow().clone()?;
-            let plan = Plan::reuse_or_resolve(None, followed);
+            let policy = self.policy.borrow().clone()?;
+            let plan = Plan::reuse_or_resolve(None, policy);
             for other in self.survey(&plan, None).await.ready.into_iter().filter(|other| other.name != job.name) {
                 self.back_up(other, true).await;
             }
             if RunLog::load(&self.env).is_paused(self.env.clock.now()) || self.user_backup.is_withdrawn() {
-                return Some(performed);
+                return Some(result);
             }
         }
     }

@@ -76,11 +76,11 @@ pub struct Scheduler {
 }
 
 impl Scheduler {
-    pub fn new(env: Env, link: Link, news: News, stop: CancellationToken, restore_dir: Option<PathBuf>) -> Self {
+    pub fn new(env: Env, link: Link, policy: News, stop: CancellationToken, restore_dir: Option<PathBuf>) -> Self {
         Self {
             env,
             link,
-            policy: news,
+            policy,
             stop,
             changed: Notify::new(),
             attempts: AtomicU32::new(0),
@@ -101,6 +101,7 @@ impl Scheduler {
                 Err(_) => return,
             }
         };
+        // An order without an answer was running when the last agent ended, and must not run twice.
         let run = Run { at: self.env.clock.now(), failed: Some(Cause::INTERRUPTED), ..Run::default() };
         self.update_run_log(|log| {
             for order in log.unanswered.clone() {
@@ -116,14 +117,14 @@ impl Scheduler {
     }
 
     async fn run_what_is_due(&self, upgrader: Option<&Upgrader>) {
-        let mut news = self.policy.clone();
+        let mut policy_updates = self.policy.clone();
         let mut can_run_hooks = true;
         let mut is_starting = true;
         let mut scheduled_from = Duration::ZERO;
         let mut plan = None;
         while !self.stop.is_cancelled() {
-            let followed = news.borrow_and_update().clone();
-            plan = followed.map(|followed| Plan::reuse_or_resolve(plan.take(), followed));
+            let policy = policy_updates.borrow_and_update().clone();
+            plan = policy.map(|policy| Plan::reuse_or_resolve(plan.take(), policy));
             // Pending after-backup hooks must not be delayed: they may have to restart a database.
             can_run_hooks = if can_run_hooks {
                 hooks::run_pending(&self.env).await
@@ -135,20 +136,21 @@ impl Scheduler {
             } else if plan.is_none() {
                 self.announce_missing_policy().await;
             }
-            let mut pause = match &plan {
+            let mut delay = match &plan {
                 // Upgrade first, in case this version crashes during backups.
                 Some(plan) if self.upgrade(upgrader, &plan.followed).await => Duration::ZERO,
                 Some(plan) => Box::pin(self.run_next(plan, scheduled_from)).await,
                 None => POLL_INTERVAL,
             };
-            if pause >= SAVE_FAILED_DELAY {
-                scheduled_from = self.env.clock.monotonic() + pause;
-                self.turns().resting_until = Some(self.env.clock.now().plus_secs(pause.as_secs()));
-                pause = POLL_INTERVAL;
+            // Only scheduled runs wait out this delay. The loop goes on polling, so that orders are still executed.
+            if delay >= SAVE_FAILED_DELAY {
+                scheduled_from = self.env.clock.monotonic() + delay;
+                self.turns().resting_until = Some(self.env.clock.now().plus_secs(delay.as_secs()));
+                delay = POLL_INTERVAL;
             }
             tokio::select! {
-                () = self.env.clock.sleep(pause) => {}
-                Ok(()) = news.changed() => {}
+                () = self.env.clock.sleep(delay) => {}
+                Ok(()) = policy_updates.changed() => {}
                 () = self.user_backup.requested() => {}
                 () = self.stop.cancelled() => {}
             }
@@ -156,32 +158,38 @@ impl Scheduler {
     }
 
     /// Attempts an upgrade if one is due and scheduled runs are allowed. Returns whether it tried.
-    async fn upgrade(&self, upgrader: Option<&Upgrader>, followed: &Followed) -> bool {
+    async fn upgrade(&self, upgrader: Option<&Upgrader>, policy: &Followed) -> bool {
         let Some(upgrader) = upgrader else { return false };
-        let values = followed.layers.resolve().values();
-        let Some(attempt) = upgrader.due(&self.env, followed, &values).await else { return false };
-        // A newer keyset may change the release key. A downgrade is never held back, because the agent may have been
+        let values = policy.layers.resolve().values();
+        let Some(attempt) = upgrader.due(&self.env, policy, &values).await else { return false };
+        // A newer keyset may change the release key. A downgrade never waits, because the agent may have been
         // paused precisely because this version is bad.
-        let is_current = self.is_connected() && followed.keyset >= self.link.trust().keyset_floor;
-        if !is_current || !attempt.is_downgrade() && self.blocked_by(followed, &values).await.is_some() {
+        let is_current = self.is_connected() && policy.keyset >= self.link.trust().keyset_floor;
+        if !is_current {
             return false;
         }
-        let mut news = self.policy.clone();
-        let is_called_off = |now: &Option<Arc<Followed>>| {
-            now.as_ref().is_some_and(|now| {
-                now.release_key != followed.release_key
-                    || now.layers.resolve().values().upgrade_of(&now.member.client)
-                        != values.upgrade_of(&followed.member.client)
-            })
+        if !attempt.is_downgrade() && self.blocked_by(policy, &values).await.is_some() {
+            return false;
+        }
+        let mut policy_updates = self.policy.clone();
+        let is_called_off = |latest: &Option<Arc<Followed>>| {
+            let Some(latest) = latest else { return false };
+            if latest.release_key != policy.release_key {
+                return true;
+            }
+            let latest_values = latest.layers.resolve().values();
+            latest_values.upgrade_of(&latest.member.client) != values.upgrade_of(&policy.member.client)
         };
-        let made = async {
+        let called_off = async { policy_updates.wait_for(is_called_off).await.map(drop) };
+        let install_and_wait = async {
             if attempt.make().await {
+                // The program has been replaced, so this process starts no more work.
                 self.stop.cancelled().await;
             }
         };
         tokio::select! {
-            () = made => {}
-            Ok(()) = async { news.wait_for(is_called_off).await.map(drop) } => tracing::info!("upgrade cancelled"),
+            () = install_and_wait => {}
+            Ok(()) = called_off => tracing::info!("upgrade cancelled"),
             () = self.stop.cancelled() => {}
         }
         self.attempts.fetch_add(1, Relaxed);
@@ -192,17 +200,18 @@ impl Scheduler {
     /// Runs the next order, or from the monotonic time `scheduled_from` on the next due job. Returns the delay before
     /// the next call.
     async fn run_next(&self, plan: &Plan, scheduled_from: Duration) -> Duration {
-        let followed = &*plan.followed;
+        let policy = &*plan.followed;
         if RunLog::load(&self.env).is_newly_lost() {
             // An admin's pause must be in force again before the backup that is now due can start.
-            self.execute_instant_orders(followed).await;
+            self.execute_instant_orders(policy).await;
         }
         let log = RunLog::load(&self.env);
         let now = self.env.clock.now();
-        let ordered = open_orders(followed, &log, now).map(|(order, _)| order).find(|order| !is_instant(order));
+        let next_order = open_orders(policy, &log, now).map(|(order, _)| order).find(|order| !is_instant(order));
         // An order that cannot be recorded, as on a full disk, must not block scheduled runs.
-        if let Some(order) = ordered.filter(|_| self.is_connected())
-            && self.begin_order(followed, order).await
+        if let Some(order) = next_order
+            && self.is_connected()
+            && self.begin_order(policy, order).await
         {
             return self.execute_order(plan, order).await;
         }
@@ -214,26 +223,28 @@ impl Scheduler {
         if self.env.clock.monotonic() < scheduled_from {
             return POLL_INTERVAL;
         }
-        let next = survey.ready.first().copied();
-        if let Some(pause) = self.check_if_due(plan, &log, next, survey.is_held_back).await {
-            return pause;
+        let next_job = survey.ready.first().copied();
+        if let Some(delay) = self.check_if_due(plan, &log, next_job, survey.is_held_back).await {
+            return delay;
         }
-        match next {
-            Some(job) => self.back_up(job, true).await.map_or(RETRY_DELAY, |performed| performed.pause),
-            None => survey
-                .next_due
-                .map_or(POLL_INTERVAL, |due| POLL_INTERVAL.min(Duration::from_millis(due.since(self.env.clock.now())))),
+        match next_job {
+            Some(job) => self.back_up(job, true).await.map_or(RETRY_DELAY, |result| result.pause),
+            None => {
+                let until_due = survey.next_due.map(|due| Duration::from_millis(due.since(self.env.clock.now())));
+                until_due.map_or(POLL_INTERVAL, |until_due| until_due.min(POLL_INTERVAL))
+            }
         }
     }
 
-    /// Runs or schedules the check if it is due, and returns the delay before the next job. Returns `None` if the check
-    /// is not due or must wait. `next` is the first backup that is ready; each job may go ahead of a check only once.
+    /// Runs or schedules the check if it is due, and returns the delay before the next run. Returns `None` if the check
+    /// is not due or must wait. `next_job` is the first backup that is ready; each job may go ahead of a check only
+    /// once.
     async fn check_if_due(
         &self,
         plan: &Plan,
         log: &RunLog,
-        next: Option<&Job>,
-        is_held_back: bool,
+        next_job: Option<&Job>,
+        has_blocked_job: bool,
     ) -> Option<Duration> {
         let now = self.env.clock.now();
         let values = &plan.values;
@@ -249,15 +260,15 @@ impl Scheduler {
             self.turns().ahead_of_check.clear();
             return None;
         }
-        match next {
+        match next_job {
             Some(job) if self.turns().ahead_of_check.insert(job.name.clone()) => return None,
             // The first check is not scheduled before the first backup can run.
-            None if is_held_back && log.verifications.is_new() => return None,
+            None if has_blocked_job && log.verifications.is_new() => return None,
             _ => {}
         }
 
         // The first time, the check is only scheduled.
-        let mut retry = Some(FIRST_CHECK_DELAY);
+        let mut retry_delay = Some(FIRST_CHECK_DELAY);
         if !log.verifications.is_new() {
             if !self.is_connected() || self.blocked_by(&plan.followed, values).await.is_some() {
                 return None;
@@ -270,55 +281,56 @@ impl Scheduler {
             match run.failed {
                 Some(Cause::INTERRUPTED) => return Some(RETRY_DELAY),
                 Some(Cause::NO_SNAPSHOT) => {}
-                None | Some(Cause::DAMAGED | Cause::ORIGINAL_DIFFERS) => retry = None,
+                None | Some(Cause::DAMAGED | Cause::ORIGINAL_DIFFERS) => retry_delay = None,
                 // Only the sample has failed, as on a full disk. Each retry would download another share.
-                Some(Cause::OTHER) if run.files > 0 => retry = None,
-                Some(_) => retry = Some(values.retry),
+                Some(Cause::OTHER) if run.files > 0 => retry_delay = None,
+                Some(_) => retry_delay = Some(values.retry),
             }
         }
         self.turns().ahead_of_check.clear();
         let span = (now, self.env.clock.now());
         // Scheduling the first check costs nothing to repeat.
         let unsaved_delay = if log.verifications.is_new() { RETRY_DELAY } else { SAVE_FAILED_DELAY };
-        let saved = self.update_run_log(|log| verifications.note(&mut log.verifications, span, retry)).await;
-        let pause = if next.is_some() { Duration::ZERO } else { POLL_INTERVAL };
-        Some(saved.map_or(unsaved_delay, |_| pause))
+        let saved = self.update_run_log(|log| verifications.note(&mut log.verifications, span, retry_delay)).await;
+        let delay = if next_job.is_some() { Duration::ZERO } else { POLL_INTERVAL };
+        Some(saved.map_or(unsaved_delay, |_| delay))
     }
 
     /// Like an order, a user's backup does not wait for a window, mains power or an unmetered network.
     async fn back_up_for_user(&self, plan: &Plan, log: &RunLog) -> Duration {
         // An admin may have paused while the request waited for another job.
         let is_paused = log.is_paused(self.env.clock.now());
-        let performed = if is_paused { None } else { self.back_up_now(plan, None).await };
+        let result = if is_paused { None } else { self.back_up_now(plan, None).await };
         self.user_backup.end();
-        performed.map_or(POLL_INTERVAL, |performed| performed.pause)
+        result.map_or(POLL_INTERVAL, |result| result.pause)
     }
 
     /// Records the start of an order. Returns false if it may have run before, or cannot be recorded.
-    async fn begin_order(&self, followed: &Followed, order: &Order) -> bool {
+    async fn begin_order(&self, policy: &Followed, order: &Order) -> bool {
         let begin = |log: &mut RunLog| {
-            log.close_lost_orders(&followed.orders, self.env.clock.now());
+            log.close_lost_orders(&policy.orders, self.env.clock.now());
             log.begin(order)
         };
         self.update_run_log(begin).await == Some(true)
     }
 
-    /// Executes an order that is recorded as begun, and returns the delay before the next job. If its work cannot
+    /// Executes an order that is recorded as begun, and returns the delay before the next run. If its work cannot
     /// start, the order is reopened for a later attempt.
     async fn execute_order(&self, plan: &Plan, order: &Order) -> Duration {
         tracing::info!(order = order.id.short(), "executing an order");
-        let performed = match order.task {
+        let result = match order.task {
             Task::BackUp => self.back_up_now(plan, order.job()).await,
             Task::Verify(percent) => self.perform(Work::Check(Check::Verify(percent)), false).await,
             Task::TestRestore => self.perform(Work::Check(Check::Restore), false).await,
             Task::Restore => self.perform(Work::Restore(order), false).await,
+            // `execute_instant_orders` answers these.
             Task::Pause(_) | Task::Resume | Task::Diagnose => None,
         };
-        let pause = if performed.is_some() { Duration::ZERO } else { RETRY_DELAY };
-        let answer = performed.map(|performed| {
-            let run = performed.finished.run;
+        let delay = if result.is_some() { Duration::ZERO } else { RETRY_DELAY };
+        let answer = result.map(|result| {
+            let run = result.finished.run;
             let is_verified = matches!(order.task, Task::Verify(_)) && run.failed.is_none();
-            let share = is_verified.then(|| check_log::share_read(&self.env, run.at)).flatten();
+            let share = if is_verified { check_log::share_read(&self.env, run.at) } else { None };
             OrderAnswer { order: order.id, run, details: None }.with_share_read(share)
         });
         self.update_run_log(|log| match answer {
@@ -326,16 +338,16 @@ impl Scheduler {
             None => log.give_back(&order.id),
         })
         .await;
-        pause
+        delay
     }
 
     /// The reason, if any, why scheduled runs with these values are not allowed now.
-    async fn blocked_by(&self, followed: &Followed, values: &Values) -> Option<Cause> {
+    async fn blocked_by(&self, policy: &Followed, values: &Values) -> Option<Cause> {
         let host = &self.env.host;
         let now = self.env.clock.now();
         if runs::paused_until(&self.env, &RunLog::load(&self.env)).is_some() {
             Some(Cause::PAUSED)
-        } else if !values.backups(&followed.member.client, host.time_zone()).is_open(now) {
+        } else if !values.backups(&policy.member.client, host.time_zone()).is_open(now) {
             Some(Cause::WINDOW)
         } else if host.battery().await.is_some_and(|charge| values.on_battery.waits_at(charge)) {
             Some(Cause::BATTERY)
@@ -361,14 +373,14 @@ impl Scheduler {
 
 /// The unexpired orders that have not been started.
 fn open_orders<'a>(
-    followed: &'a Followed,
+    policy: &'a Followed,
     log: &'a RunLog,
     now: UnixMillis,
 ) -> impl Iterator<Item = &'a (Order, PublicKey)> {
-    followed.orders.iter().filter(move |(order, _)| now < order.expires && !log.has_begun(&order.id))
+    policy.orders.iter().filter(move |(order, _)| now < order.expires && !log.has_begun(&order.id))
 }
 
-/// Whether an order is answered at once, also while a long job runs.
+/// Whether an order is answered at once, also while a long run is in progress.
 fn is_instant(order: &Order) -> bool {
     matches!(order.task, Task::Pause(_) | Task::Resume | Task::Diagnose)
 }

@@ -16,7 +16,7 @@ use crate::{
     state,
 };
 
-/// A long-running job.
+/// A backup, a check or a restore that the scheduler runs.
 #[derive(Clone, Copy)]
 pub(super) enum Work<'a> {
     Backup { job: &'a JobName, yields_after: u64, progress: &'a Arc<Progress> },
@@ -54,7 +54,7 @@ impl std::fmt::Debug for Work<'_> {
 /// The result of some work.
 pub(super) struct Performed {
     pub finished: Finished,
-    /// The delay before the next job.
+    /// The delay before the next run.
     pub pause: Duration,
     /// Whether it is a backup that has made way for another job.
     pub has_yielded: bool,
@@ -72,8 +72,8 @@ impl Performed {
 }
 
 impl Scheduler {
-    /// Runs a job, and cancels it on a pause or, if it is scheduled, when the policy no longer allows it. Returns `None`
-    /// if it could not start.
+    /// Runs the work, and cancels it on a pause or, if it is scheduled, when the policy no longer allows it. Returns
+    /// `None` if it could not start.
     pub(super) async fn perform(&self, work: Work<'_>, is_scheduled: bool) -> Option<Performed> {
         let cancel = self.stop.child_token();
         let mut performed = pin!(self.perform_until(work, cancel.clone()));
@@ -103,33 +103,38 @@ impl Scheduler {
 
     /// Returns the reason why running work must stop. Until then, it announces the jobs that wait for the work.
     async fn until_hindered(&self, work: Work<'_>, is_scheduled: bool) -> Cause {
-        let paused = RunLog::load(&self.env).paused;
+        let pause_at_start = RunLog::load(&self.env).paused;
         let mut plan = None;
-        let mut announcement = None;
+        let mut waiting_lock = None;
         loop {
             self.env.clock.sleep(POLL_INTERVAL).await;
-            let followed = self.policy.borrow().clone();
-            plan = followed.map(|followed| Plan::reuse_or_resolve(plan.take(), followed));
+            let policy = self.policy.borrow().clone();
+            plan = policy.map(|policy| Plan::reuse_or_resolve(plan.take(), policy));
 
             let log = RunLog::load(&self.env);
-            let cause = match plan.as_ref().filter(|_| is_scheduled) {
-                Some(plan) => {
+            let cause = match &plan {
+                Some(plan) if is_scheduled => {
                     let job = plan.jobs.iter().find(|job| Some(&job.name) == work.job());
                     self.blocked_by(&plan.followed, job.map_or(&*plan.values, |job| &job.values)).await
                 }
                 // Work that somebody has asked for stops only for a pause that was set after it began.
-                None if self.user_backup.is_withdrawn() => Some(Cause::PAUSED),
-                None => (log.paused != paused && log.is_paused(self.env.clock.now())).then_some(Cause::PAUSED),
+                _ if self.user_backup.is_withdrawn() => Some(Cause::PAUSED),
+                _ if log.paused != pause_at_start && log.is_paused(self.env.clock.now()) => Some(Cause::PAUSED),
+                _ => None,
             };
             if let Some(cause) = cause {
                 return cause;
             }
 
-            let Some(plan) = plan.as_ref().filter(|_| !matches!(work, Work::Restore(_))) else { continue };
+            if matches!(work, Work::Restore(_)) {
+                continue;
+            }
+            let Some(plan) = &plan else { continue };
+            // While this lock is taken, a long backup makes way after its next part.
             if self.survey(plan, Some(work)).await.ready.is_empty() {
-                announcement = None;
-            } else if announcement.is_none() {
-                announcement = state::JOB_WAITING.take(&*self.env.disk).ok();
+                waiting_lock = None;
+            } else if waiting_lock.is_none() {
+                waiting_lock = state::JOB_WAITING.take(&*self.env.disk).ok();
             }
         }
     }
@@ -137,28 +142,30 @@ impl Scheduler {
     /// Runs the work with a client of its own, until it ends or `cancel` stops it.
     async fn perform_until(&self, work: Work<'_>, cancel: CancellationToken) -> Result<Performed, RepoError> {
         let mut client = Client::open(&self.env, Pace::Busy)?;
-        let ended = |finished| Ok(Performed { finished, pause: Duration::ZERO, has_yielded: false });
+        let without_delay = |finished| Ok(Performed { finished, pause: Duration::ZERO, has_yielded: false });
         let performed = match work {
             Work::Backup { job, yields_after, progress } => {
                 let mut request = BackupRequest { job: job.clone(), ..BackupRequest::by_policy(self.env.host.name()) };
                 request.retry_policy.me = "the agent".into();
                 request.retry_policy.yields_after = Some(yields_after);
                 client.record_presence(&request.host).await;
-                Box::pin(client.run(request, progress.clone(), cancel)).await.map(|ran| {
-                    let is_stopped = RunOutcome::of(&ran.finished.run) == RunOutcome::Interrupted;
+                Box::pin(client.run(request, progress.clone(), cancel)).await.map(|policy_run| {
+                    let is_stopped = RunOutcome::of(&policy_run.finished.run) == RunOutcome::Interrupted;
                     // After a stop, a job that waits in another process gets the time to take the lock.
-                    let pause = if ran.is_saved {
+                    let delay = if policy_run.is_saved {
                         Duration::ZERO
                     } else if is_stopped {
                         POLL_INTERVAL
                     } else {
                         SAVE_FAILED_DELAY
                     };
-                    Performed { finished: ran.finished, pause, has_yielded: ran.has_yielded }
+                    Performed { finished: policy_run.finished, pause: delay, has_yielded: policy_run.has_yielded }
                 })
             }
-            Work::Check(check) => ended(client.check(check, &cancel).await),
-            Work::Restore(order) => ended(client.restore_ordered(order, self.restore_dir.as_deref(), &cancel).await),
+            Work::Check(check) => without_delay(client.check(check, &cancel).await),
+            Work::Restore(order) => {
+                without_delay(client.restore_ordered(order, self.restore_dir.as_deref(), &cancel).await)
+            }
         };
         client.close().await?;
         performed.inspect(|performed| reports::log_result(work, performed))

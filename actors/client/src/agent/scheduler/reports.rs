@@ -1,4 +1,4 @@
-//! The scheduler's status reports, and the orders that it answers at once, also while a long job runs.
+//! The scheduler's status reports, and the orders that it answers at once, also while a long run is in progress.
 
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
@@ -58,12 +58,12 @@ struct SentReport {
 impl SentReport {
     /// Whether `current` should be sent now.
     fn is_outdated(&self, current: &ReportedState, now: Duration) -> bool {
-        let is_known = self.state == *current && now < self.at + self.repeat_after;
+        let is_already_sent = self.state == *current && now < self.at + self.repeat_after;
         // The report of a run can precede the new time of its job, which would then be shown as due.
         let has_rescheduled = count_due_after_run(&current.report) < count_due_after_run(&self.state.report);
         let is_minor = !has_rescheduled && differ_only_in_outlooks(&self.state.report, &current.report);
         let can_wait = is_minor && now < self.at + OUTLOOK_INTERVAL;
-        !is_known && !can_wait
+        !is_already_sent && !can_wait
     }
 }
 
@@ -71,13 +71,10 @@ impl Scheduler {
     /// Waits for the policy, then sends a status report, retrying until it is accepted.
     pub async fn report_once(&self) {
         loop {
-            let followed = self.policy.borrow().clone();
-            if let Some(followed) = followed {
-                match self
-                    .link
-                    .call(wire::RecordRuns { report: Box::new(runs::report(&self.env, Some(&followed))) })
-                    .await
-                {
+            let policy = self.policy.borrow().clone();
+            if let Some(policy) = policy {
+                let report = Box::new(runs::report(&self.env, Some(&policy)));
+                match self.link.call(wire::RecordRuns { report }).await {
                     Ok(()) => return,
                     Err(failure) => tracing::warn!(%failure, "cannot send the status report to the orchestrators"),
                 }
@@ -86,24 +83,24 @@ impl Scheduler {
         }
     }
 
-    /// Executes instant orders and reports status changes, concurrently with long-running jobs.
+    /// Executes instant orders and reports status changes, concurrently with backups, checks and restores.
     pub(super) async fn report_status(&self) {
-        let mut policy = self.policy.clone();
+        let mut policy_updates = self.policy.clone();
         let mut last_sent = None;
         let mut has_changed = false;
         let mut next_poll = self.env.clock.monotonic() + self.env.rng.jitter(POLL_INTERVAL);
         loop {
-            let followed = policy.borrow_and_update().clone();
+            let policy = policy_updates.borrow_and_update().clone();
             let now = self.env.clock.monotonic();
             let is_poll_due = next_poll <= now;
             if is_poll_due {
                 next_poll = now + POLL_INTERVAL;
             }
 
-            if let Some(followed) = followed {
-                self.execute_instant_orders(&followed).await;
+            if let Some(policy) = policy {
+                self.execute_instant_orders(&policy).await;
                 let state = ReportedState {
-                    report: runs::report(&self.env, Some(&followed)),
+                    report: runs::report(&self.env, Some(&policy)),
                     failovers: self.link.report().failovers,
                     attempts: self.attempts.load(Relaxed),
                 };
@@ -117,7 +114,7 @@ impl Scheduler {
 
             has_changed = tokio::select! {
                 () = self.env.clock.sleep(next_poll.saturating_sub(self.env.clock.monotonic())) => false,
-                Ok(()) = policy.changed() => false,
+                Ok(()) = policy_updates.changed() => false,
                 () = self.changed.notified() => true,
             };
         }
@@ -136,10 +133,10 @@ impl Scheduler {
     }
 
     /// Executes and answers the open orders to pause, resume or diagnose.
-    pub(super) async fn execute_instant_orders(&self, followed: &Followed) {
+    pub(super) async fn execute_instant_orders(&self, policy: &Followed) {
         let log = RunLog::load(&self.env);
         let now = self.env.clock.now();
-        for (order, author) in open_orders(followed, &log, now).filter(|(order, _)| is_instant(order)) {
+        for (order, author) in open_orders(policy, &log, now).filter(|(order, _)| is_instant(order)) {
             if order.task == Task::Resume
                 && !log.may_have_lost(order)
                 && let Err(failure) = runs::end_user_pause(&self.env).await
@@ -168,7 +165,7 @@ impl Scheduler {
             .await;
         }
         if log.is_newly_lost() {
-            self.update_run_log(|log| log.close_lost_orders(&followed.orders, now)).await;
+            self.update_run_log(|log| log.close_lost_orders(&policy.orders, now)).await;
         }
     }
 
@@ -236,21 +233,19 @@ impl Scheduler {
     /// Encrypts an answer to the author of its order, because it may name files.
     fn encrypt_to(&self, author: &PublicKey, mut text: String) -> Option<encryption::EncryptedBox> {
         text.truncate(text.floor_char_boundary(ANSWER_BYTES_MAX));
-        encryption::seal_to(&sign::to_x25519(author).ok()?, DETAILS, text.as_bytes(), &mut |bytes| {
-            self.env.rng.fill(bytes)
-        })
-        .ok()
+        let key = sign::to_x25519(author).ok()?;
+        encryption::seal_to(&key, DETAILS, text.as_bytes(), &mut |bytes| self.env.rng.fill(bytes)).ok()
     }
 }
 
 /// The result of a backup or a check, with its counts.
 fn summary(run: &Run, is_backup: bool) -> String {
-    let how = match RunOutcome::of(run) {
+    let verdict = match RunOutcome::of(run) {
         RunOutcome::Empty if is_backup => "it was empty",
         RunOutcome::Incomplete if is_backup => "it was incomplete",
         _ => run.failed.map_or("it succeeded", |cause| health::words(cause).0),
     };
-    format!("{how}; files: {}, errors: {}", run.files, run.problems)
+    format!("{verdict}; files: {}, errors: {}", run.files, run.problems)
 }
 
 /// Whether two reports of a machine with named jobs differ, but only in when and why the jobs run next.
@@ -271,7 +266,7 @@ fn count_due_after_run(report: &ClientReport) -> usize {
     all.filter_map(|(next_run, backup)| next_run.zip(backup)).filter(|(next_run, last)| *next_run <= last.at).count()
 }
 
-/// Logs the end of a job. Any backup that is not complete is a warning.
+/// Logs the end of a run. Any backup that is not complete is a warning.
 pub(super) fn log_result(work: Work<'_>, performed: &Performed) {
     if performed.has_yielded {
         return tracing::info!(?work, "the backup makes way for another job, and resumes afterwards");

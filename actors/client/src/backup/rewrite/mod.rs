@@ -72,14 +72,14 @@ impl Client {
         Ok(self.configure_for(Need::Storage).await?.storage)
     }
 
-    /// Commits a replacement for each pending snapshot of a plan, oldest first, and calls `report` with their number so
-    /// far. After an interruption, a new plan has the rest.
+    /// Commits a replacement for each pending snapshot of a plan, oldest first, and calls `on_progress` with their
+    /// number so far. After an interruption, a new plan has the rest.
     #[env::boxed]
     pub async fn rewrite(
         &mut self,
         plan: RewritePlan,
         retry_policy: &RetryPolicy,
-        report: &(dyn Fn(u64) + Send + Sync),
+        on_progress: &(dyn Fn(u64) + Send + Sync),
     ) -> Result<Rewritten, RepoError> {
         if let Some((original, replacement)) = plan.mismatch() {
             let original = original.short();
@@ -89,7 +89,7 @@ impl Client {
             )));
         }
         let mut pending: Vec<SnapshotRecord> = plan.in_state(&RewriteState::Pending).into_iter().cloned().collect();
-        let Some(any) = pending.first().cloned() else {
+        let Some(oldest) = pending.first().cloned() else {
             return Ok(Rewritten { committed: 0, is_at_daily_limit: false, plan });
         };
 
@@ -100,8 +100,8 @@ impl Client {
         let is_at_daily_limit = pending.len() > allowance;
         pending.truncate(allowance);
 
-        let reading = self.reading(&any).await?;
-        let rewriter = Rewriter::new(reading.clone(), self.segments(&any).await?, &plan.paths, &plan.patterns)?;
+        let read_context = self.reading(&oldest).await?;
+        let rewriter = Rewriter::new(read_context.clone(), self.segments(&oldest).await?, &plan.paths, &plan.patterns)?;
         let configuration = self.configure().await?;
         let values = configuration.followed.layers.resolve().values();
         let mut run = Run {
@@ -114,11 +114,11 @@ impl Client {
             committed: 0,
             damaged: BTreeSet::new(),
         };
-        Box::pin(run.replace_all(&reading, &pending, report)).await?;
+        Box::pin(run.replace_all(&read_context, &pending, on_progress)).await?;
         let Run { committed, damaged, .. } = run;
 
         let mut plan = Box::pin(self.plan_again(plan)).await?;
-        for affected in plan.affected.iter_mut().filter(|it| damaged.contains(&it.record.id)) {
+        for affected in plan.affected.iter_mut().filter(|entry| damaged.contains(&entry.record.id)) {
             affected.state = RewriteState::Refused(Refusal::Damaged);
         }
         Ok(Rewritten { committed, is_at_daily_limit, plan })
@@ -128,7 +128,8 @@ impl Client {
     async fn snapshots_left_today(&self) -> Result<usize, Failure> {
         let review = actors_net::listings::review(&self.link, self.enrollment.client, None).await?;
         let now = self.env.clock.now();
-        let recent = review.snapshots.items.iter().filter(|it| it.record.at.plus_secs(86_400) > now).count();
+        let recent =
+            review.snapshots.items.iter().filter(|reviewed| reviewed.record.at.plus_secs(86_400) > now).count();
         Ok(limits::SNAPSHOTS_A_DAY_MAX.saturating_sub(RESERVED_SNAPSHOTS + recent))
     }
 }
@@ -149,16 +150,16 @@ struct Run<'a> {
 impl Run<'_> {
     async fn replace_all(
         &mut self,
-        reading: &repo::Context,
+        read_context: &repo::Context,
         originals: &[SnapshotRecord],
-        report: &(dyn Fn(u64) + Send + Sync),
+        on_progress: &(dyn Fn(u64) + Send + Sync),
     ) -> Result<(), RepoError> {
         self.announce().await?;
 
         let mut batch = Vec::new();
         for records in originals.chunks(MANIFESTS_AT_ONCE) {
-            for (record, shown) in records.iter().zip(show_all(reading, records).await) {
-                let prepared = match shown {
+            for (record, snapshot_read) in records.iter().zip(show_all(read_context, records).await) {
+                let prepared = match snapshot_read {
                     Ok(snapshot) => self.rewriter.prepare(snapshot, record.taken_at()).await,
                     Err(error) => Err(error),
                 };
@@ -167,11 +168,11 @@ impl Run<'_> {
                     None => _ = self.damaged.insert(record.id),
                 }
                 if self.rewriter.is_batch_full() {
-                    self.commit_batch(std::mem::take(&mut batch), report).await?;
+                    self.commit_batch(std::mem::take(&mut batch), on_progress).await?;
                 }
             }
         }
-        self.commit_batch(batch, report).await
+        self.commit_batch(batch, on_progress).await
     }
 
     /// Takes the steps that a backup repeats under each lease, and that are needed only once.
@@ -195,7 +196,7 @@ impl Run<'_> {
     async fn commit_batch(
         &mut self,
         batch: Vec<(SnapshotRecord, Replacement)>,
-        report: &(dyn Fn(u64) + Send + Sync),
+        on_progress: &(dyn Fn(u64) + Send + Sync),
     ) -> Result<(), RepoError> {
         for (original, replacement) in batch {
             let mut leases = 1;
@@ -207,7 +208,7 @@ impl Run<'_> {
                 self.last_lease = None;
                 leases += 1;
             }
-            report(self.committed);
+            on_progress(self.committed);
         }
         self.rewriter.end_batch();
         Ok(())
@@ -224,7 +225,7 @@ impl Run<'_> {
         match &result {
             Ok(true) => self.committed += 1,
             Err(error) if matches!(error.kind, Kind::Fenced | Kind::Superseded) => {}
-            // An open lease would hold up a prune until it expires.
+            // An open lease would delay a prune until it expires.
             _ => _ = client.link.call(wire::Close { lease: lease.id }).await,
         }
         result.map(drop)
@@ -270,11 +271,11 @@ impl Run<'_> {
 /// Asks the orchestrators to make a stored commit object a snapshot.
 async fn submit(client: &Client, policy: &RetryPolicy, lease: &Lease, commit: CommitFacts) -> Result<(), RepoError> {
     let call = wire::Commit { repository: lease.repository, commit };
-    let mut checks = 1;
+    let mut attempts = 1;
     loop {
         match retry(client, policy, || client.link.call(call.clone())).await {
             // On some storages a new object takes a moment to become visible.
-            Err(error) if error.kind == Kind::NotFound && checks < COMMIT_CHECKS => checks += 1,
+            Err(error) if error.kind == Kind::NotFound && attempts < COMMIT_CHECKS => attempts += 1,
             result => return result.map(drop),
         }
         client.env.clock.sleep(RETRY_PAUSE).await;
@@ -288,8 +289,8 @@ async fn is_listed(client: &Client, snapshot: &SnapshotRecord) -> Result<bool, F
     loop {
         let call = wire::ReviewSnapshots { client: snapshot.client, after, retention: None };
         let page = client.link.call(call).await?.snapshots;
-        if let Some(found) = page.items.iter().find(|it| it.record.id == snapshot.id) {
-            return Ok(found.disposition.is_none_or(|disposition| disposition.forgotten().is_none()));
+        if let Some(reviewed) = page.items.iter().find(|item| item.record.id == snapshot.id) {
+            return Ok(reviewed.disposition.is_none_or(|disposition| disposition.forgotten().is_none()));
         }
         match page.items.last() {
             Some(last) if page.more => after = Some(last.record.id),

@@ -98,7 +98,7 @@ impl RewritePlan {
 
     /// The affected snapshots that are in this state.
     pub fn in_state(&self, state: &RewriteState) -> Vec<&SnapshotRecord> {
-        self.affected.iter().filter(|it| it.state == *state).map(|it| &it.record).collect()
+        self.affected.iter().filter(|affected| affected.state == *state).map(|affected| &affected.record).collect()
     }
 
     /// The listed originals with their replacements.
@@ -122,14 +122,15 @@ impl RewritePlan {
 
     /// The snapshots that can be forgotten now.
     pub fn forgettable(&self) -> Vec<&SnapshotRecord> {
-        let is_done = |it: &&Affected| matches!(it.state, RewriteState::Replaced(_) | RewriteState::Dispensable);
-        self.affected.iter().filter(is_done).map(|it| &it.record).collect()
+        let is_done =
+            |affected: &&Affected| matches!(affected.state, RewriteState::Replaced(_) | RewriteState::Dispensable);
+        self.affected.iter().filter(is_done).map(|affected| &affected.record).collect()
     }
 
     /// The first original with a wrong replacement, and that replacement.
     pub fn mismatch(&self) -> Option<(SnapshotId, SnapshotId)> {
-        self.affected.iter().find_map(|it| match it.state {
-            RewriteState::Mismatched(replacement) => Some((it.record.id, replacement)),
+        self.affected.iter().find_map(|affected| match affected.state {
+            RewriteState::Mismatched(replacement) => Some((affected.record.id, replacement)),
             _ => None,
         })
     }

@@ -39,7 +39,7 @@ pub(super) async fn make_plan<R: Reader + ?Sized>(
     reader: &mut R,
     paths: &[PathBuf],
     patterns: &[String],
-    own: OwnFacts,
+    own_facts: OwnFacts,
 ) -> Result<RewritePlan, RepoError> {
     let listed = reader.snapshots().await?;
     let listed_ids: BTreeSet<SnapshotId> = listed.iter().map(|record| record.id).collect();
@@ -49,15 +49,16 @@ pub(super) async fn make_plan<R: Reader + ?Sized>(
             unlisted.push(record);
         }
     }
+    let attests = reader.attests().await;
     let incomplete =
-        reader.attests().await.into_iter().flat_map(|it| it.attest.lacking).map(|it| it.snapshot).collect();
+        attests.into_iter().flat_map(|client| client.attest.lacking).map(|lacking| lacking.snapshot).collect();
     let plan = RewritePlan {
         paths: paths.to_vec(),
         patterns: patterns.to_vec(),
         unmatched_patterns: patterns.to_vec(),
         ..RewritePlan::default()
     };
-    let mut planner = Planner { plan, own, listed: listed_ids, incomplete, ..Planner::default() };
+    let mut planner = Planner { plan, own: own_facts, listed: listed_ids, incomplete, ..Planner::default() };
 
     let mut examined = Vec::new();
     let mut rewriters = Vec::new();
@@ -94,8 +95,8 @@ async fn add_other_names(
     };
     for ((context, chain), rewriter) in chains.iter().zip(rewriters) {
         for batch in chain.all().chunks(MANIFESTS_AT_ONCE) {
-            for shown in show_all(context, batch).await {
-                if let Some(snapshot) = unless_unreadable(shown)? {
+            for snapshot_read in show_all(context, batch).await {
+                if let Some(snapshot) = unless_unreadable(snapshot_read)? {
                     search.add(rewriter, &snapshot).await?;
                 }
             }
@@ -156,10 +157,10 @@ pub(super) fn unless_damaged<T>(result: Result<T, RepoError>) -> Result<Option<T
 }
 
 /// Like [`unless_damaged`], and also for a manifest that a recovery kit is too old for. Only listings leave those out.
-fn unless_unreadable(shown: Result<Snapshot, RepoError>) -> Result<Option<Snapshot>, RepoError> {
-    match shown {
+fn unless_unreadable(snapshot_read: Result<Snapshot, RepoError>) -> Result<Option<Snapshot>, RepoError> {
+    match snapshot_read {
         Err(error) if error.kind == Kind::Invalid => Ok(None),
-        shown => unless_damaged(shown),
+        snapshot_read => unless_damaged(snapshot_read),
     }
 }
 
@@ -203,8 +204,8 @@ impl Planner {
         self.find_replacements(&context, chain).await?;
         self.add_listed(&context, &mut rewriter, &chain.listed).await?;
         for batch in chain.unlisted.chunks(MANIFESTS_AT_ONCE) {
-            for (record, shown) in batch.iter().zip(show_all(&context, batch).await) {
-                let added = match unless_unreadable(shown)? {
+            for (record, snapshot_read) in batch.iter().zip(show_all(&context, batch).await) {
+                let added = match unless_unreadable(snapshot_read)? {
                     Some(snapshot) => {
                         unless_damaged(self.add_unlisted(&context, &mut rewriter, (record, &snapshot)).await)?
                     }
@@ -223,7 +224,7 @@ impl Planner {
     }
 
     fn is_elsewhere(&self, chain: (ClientId, RepositoryId)) -> bool {
-        self.own.chain.is_some_and(|own| own != chain)
+        self.own.chain.is_some_and(|own_facts| own_facts != chain)
     }
 
     /// Finds the imports that claim to be replacements.
@@ -231,8 +232,10 @@ impl Planner {
         let mut imports = chain.all();
         imports.retain(|record| record.imported().is_some());
         for batch in imports.chunks(MANIFESTS_AT_ONCE) {
-            for (record, shown) in batch.iter().zip(show_all(context, batch).await) {
-                if let Some(original) = unless_unreadable(shown)?.and_then(|snapshot| snapshot.manifest.original()) {
+            for (record, snapshot_read) in batch.iter().zip(show_all(context, batch).await) {
+                if let Some(original) =
+                    unless_unreadable(snapshot_read)?.and_then(|snapshot| snapshot.manifest.original())
+                {
                     self.replacements.entry(original.id).or_default().push(record.clone());
                 }
             }
@@ -247,8 +250,8 @@ impl Planner {
         records: &[SnapshotRecord],
     ) -> Result<(), RepoError> {
         for batch in records.chunks(MANIFESTS_AT_ONCE) {
-            for (record, shown) in batch.iter().zip(show_all(context, batch).await) {
-                let added = match shown {
+            for (record, snapshot_read) in batch.iter().zip(show_all(context, batch).await) {
+                let added = match snapshot_read {
                     Ok(snapshot) => self.add(context, rewriter, records, (record, &snapshot)).await,
                     Err(error) => Err(error),
                 };
@@ -274,7 +277,8 @@ impl Planner {
         self.note_paths(&removal);
         self.note_newest_backup((record, snapshot), &removal);
         if removal.is_empty() {
-            if !snapshot.commit.held.is_empty() && !is_unfinished(record, chain) && !record.is_pinned() {
+            let ends_within_file = !snapshot.commit.held.is_empty();
+            if ends_within_file && !is_unfinished(record, chain) && !record.is_pinned() {
                 self.parts.push(record.clone());
             }
             return Ok(());
@@ -300,7 +304,8 @@ impl Planner {
         let removal = rewriter.examine(snapshot).await?;
         self.note_paths(&removal);
         if removal.is_empty() {
-            if !snapshot.commit.held.is_empty() {
+            let ends_within_file = !snapshot.commit.held.is_empty();
+            if ends_within_file {
                 self.parts.push(record.clone());
             }
             return Ok(());
@@ -328,7 +333,8 @@ impl Planner {
     /// Updates the paths in the newest backup of a job. Snapshots must come oldest first. A replacement counts as the
     /// backup once its original is forgotten.
     fn note_newest_backup(&mut self, (record, snapshot): (&SnapshotRecord, &Snapshot), removal: &Removal) {
-        let has_listed_original = snapshot.manifest.original().is_some_and(|it| self.listed.contains(&it.id));
+        let has_listed_original =
+            snapshot.manifest.original().is_some_and(|original| self.listed.contains(&original.id));
         if !snapshot.commit.complete || snapshot.is_foreign() || has_listed_original {
             return;
         }
@@ -373,8 +379,8 @@ impl Planner {
             if !candidate.may_replace(record) || self.incomplete.contains(&candidate.id) {
                 continue;
             }
-            let Some(shown) = show_all(context, std::slice::from_ref(&candidate)).await.pop() else { continue };
-            let Some(snapshot) = unless_damaged(shown)? else { continue };
+            let Some(snapshot_read) = show_all(context, std::slice::from_ref(&candidate)).await.pop() else { continue };
+            let Some(snapshot) = unless_damaged(snapshot_read)? else { continue };
             if unless_damaged(rewriter.is_replacement(original, removal, &snapshot).await)? == Some(true) {
                 return Ok(RewriteState::Replaced(Box::new(candidate)));
             }
@@ -386,7 +392,7 @@ impl Planner {
     fn finish(self) -> RewritePlan {
         let Self { mut plan, parts, listed, known_paths, in_newest_backups, unlisted_series: mut series, .. } = self;
         plan.in_newest_backup = in_newest_backups.into_values().flatten().collect();
-        series.extend(plan.affected.iter().map(|it| it.record.commit.series));
+        series.extend(plan.affected.iter().map(|affected| affected.record.commit.series));
         for record in parts.into_iter().filter(|part| series.contains(&part.commit.series)) {
             if listed.contains(&record.id) {
                 plan.affected.push(Affected { record, files: 0, bytes: 0, state: RewriteState::Dispensable });
@@ -395,10 +401,10 @@ impl Planner {
             }
         }
         // A chain that failed midway has added some snapshots twice.
-        let mut named: BTreeSet<SnapshotId> = plan.unlisted_pairs.iter().map(|(original, _)| original.id).collect();
-        plan.unlisted_originals.retain(|original| named.insert(original.id));
+        let mut seen_ids: BTreeSet<SnapshotId> = plan.unlisted_pairs.iter().map(|(original, _)| original.id).collect();
+        plan.unlisted_originals.retain(|original| seen_ids.insert(original.id));
         plan.unknown = plan.paths.iter().filter(|path| !known_paths.contains(*path)).cloned().collect();
-        plan.affected.sort_by_key(|it| it.record.taken_at());
+        plan.affected.sort_by_key(|affected| affected.record.taken_at());
         plan
     }
 }

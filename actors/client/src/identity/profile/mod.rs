@@ -143,9 +143,9 @@ impl Profile {
                 *floor = *version.max(floor);
             }
             if let Some(welcome) = &mut on_disk.welcome
-                && let Some(learnt) = &self.welcome
+                && let Some(in_memory) = &self.welcome
             {
-                welcome.add(learnt);
+                welcome.add(in_memory);
             }
             *self = on_disk;
         }
@@ -173,10 +173,13 @@ impl Profile {
         let next =
             self.next.take().filter(|next| (next.client(), next.public()) == (enrollment.client, enrollment.keys));
         let next = next.ok_or_else(|| Failure::corrupt("the orchestrator returned another client's enrollment"))?;
-        let before = std::mem::replace(&mut self.keys, next);
-        self.former.extend(Some(before).filter(|before| before.client() != enrollment.client));
+        let old_keys = std::mem::replace(&mut self.keys, next);
+        // The new keys of the same client decrypt all that the old ones did. Those of a separate client do not.
+        if old_keys.client() != enrollment.client {
+            self.former.push(old_keys);
+        }
         // Keep the known tags: an orchestrator must not be able to change them.
-        let tags = self.enrollment.take().map_or_else(|| enrollment.tags.clone(), |known| known.tags);
+        let tags = self.enrollment.take().map_or_else(|| enrollment.tags.clone(), |enrolled| enrolled.tags);
         self.enrollment = Some(Enrollment { tags, ..enrollment });
         self.save(disk)
     }

@@ -70,36 +70,37 @@ impl Recovery {
     /// Looks up a kit's client, at these addresses and at those in the local profile.
     #[env::boxed]
     pub async fn find(env: &Env, words: &KitWords, addresses: &[String]) -> Result<Self, Failure> {
-        let known = Self::local_profile(env, &words.beginning())?.map(|profile| profile.trust());
-        let all = addresses.iter().chain(known.iter().flat_map(|known| &known.addresses));
-        let all: Vec<String> = all.flat_map(|address| addresses::each(address)).map(str::to_owned).collect();
+        let local_trust = Self::local_profile(env, &words.beginning())?.map(|profile| profile.trust());
+        let all_addresses = addresses.iter().chain(local_trust.iter().flat_map(|local_trust| &local_trust.addresses));
+        let all_addresses: Vec<String> =
+            all_addresses.flat_map(|address| addresses::each(address)).map(str::to_owned).collect();
         let identity = Identity::of_client(env.rng.array(), env.rng.array());
-        let endpoint = Endpoint::bind(env, &identity, any_port(&all), false)?;
-        let give_up = env.clock.monotonic() + TIMEOUT;
-        let found: Result<Self, Failure> = 'rounds: loop {
+        let endpoint = Endpoint::bind(env, &identity, any_port(&all_addresses), false)?;
+        let deadline = env.clock.monotonic() + TIMEOUT;
+        let recovery: Result<Self, Failure> = 'rounds: loop {
             let mut failures = Vec::new();
-            let mut dials: FuturesUnordered<_> = all.iter().map(|address| dial(&endpoint, address)).collect();
+            let mut dials: FuturesUnordered<_> = all_addresses.iter().map(|address| dial(&endpoint, address)).collect();
             while let Some(dialed) = dials.next().await {
-                match async { Self::ask(&dialed?, words, known.as_ref()).await }.await {
-                    Ok(found) => break 'rounds Ok(found),
+                match async { Self::ask(&dialed?, words, local_trust.as_ref()).await }.await {
+                    Ok(recovery) => break 'rounds Ok(recovery),
                     Err(failure) => failures.push(failure),
                 }
             }
             if let Some(refusal) = failures.iter().find(|failure| failure.code != Code::Retry) {
                 break Err(refusal.clone());
             }
-            if env.clock.monotonic() >= give_up || all.is_empty() {
+            if env.clock.monotonic() >= deadline || all_addresses.is_empty() {
                 break Err(unreachable_error(&failures));
             }
             env.clock.sleep(PAUSE).await;
         };
         endpoint.close().await;
-        let mut found = found?;
+        let mut recovery = recovery?;
         // The next link finds out whose the other addresses are.
-        let mut entries = address_book::merge(&found.trust.addresses, addresses);
+        let mut entries = address_book::merge(&recovery.trust.addresses, addresses);
         entries.extend(address_book::unlisted(addresses, &entries));
-        found.trust.addresses = entries;
-        Ok(found)
+        recovery.trust.addresses = entries;
+        Ok(recovery)
     }
 
     /// Prepares a new kit for the client that is enrolled on this machine.
@@ -179,24 +180,31 @@ impl Recovery {
 
     /// Proves possession of the kit to one orchestrator, and verifies its answer. An answer that fails verification
     /// gives a retryable failure, so that another orchestrator can be asked.
-    async fn ask(peer: &Peer, words: &KitWords, known: Option<&Trust>) -> Result<Self, Failure> {
+    async fn ask(peer: &Peer, words: &KitWords, local_trust: Option<&Trust>) -> Result<Self, Failure> {
         let kit = words.kit();
         let proof = KitProof { client: words.beginning(), exporter: peer.exporter(wire::KIT_EXPORTER)? };
-        let found = peer.call(wire::FindClient { proof: kit.sign(sign::KIT_PROOF, &proof) }, REDEEM_TIMEOUT).await;
+        let predecessor =
+            peer.call(wire::FindClient { proof: kit.sign(sign::KIT_PROOF, &proof) }, REDEEM_TIMEOUT).await;
         peer.close();
-        Self::of(words, *found?, peer, known)
+        Self::of(words, *predecessor?, peer, local_trust)
             .map_err(|failure| Failure::retry(format!("{}: {failure}", peer.address())))
     }
 
-    /// Verifies an orchestrator's answer by decrypting its key ring with the kit. The trust anchors start from `known`,
-    /// or else from the root key in the ring's certificate.
-    fn of(words: &KitWords, found: wire::Predecessor, peer: &Peer, known: Option<&Trust>) -> Result<Self, Failure> {
+    /// Verifies an orchestrator's answer by decrypting its key ring with the kit. The trust anchors start from
+    /// `local_trust`, or else from the root key in the ring's certificate.
+    fn of(
+        words: &KitWords,
+        predecessor: wire::Predecessor,
+        peer: &Peer,
+        local_trust: Option<&Trust>,
+    ) -> Result<Self, Failure> {
         let kit = words.kit();
-        let key = kit.ring_key(&KeyCertificate::open(&found.ring.key_certificate)?);
-        let (key_certificate, mut ring) =
-            found.ring.open(&key.ok_or_else(|| Failure::corrupt("it sent the key ring of another recovery kit"))?)?;
-        let mut trust = known.cloned().unwrap_or_else(|| Trust::new(key_certificate.root, 0, Vec::new()));
-        let configuration = Configuration::read(found.records.clone(), &trust, &ring.domain.id)?;
+        let key = kit.ring_key(&KeyCertificate::open(&predecessor.ring.key_certificate)?);
+        let (key_certificate, mut ring) = predecessor
+            .ring
+            .open(&key.ok_or_else(|| Failure::corrupt("it sent the key ring of another recovery kit"))?)?;
+        let mut trust = local_trust.cloned().unwrap_or_else(|| Trust::new(key_certificate.root, 0, Vec::new()));
+        let configuration = Configuration::read(predecessor.records.clone(), &trust, &ring.domain.id)?;
         if let Some((number, keyset)) = configuration.records.keyset() {
             trust.keyset_floor = number;
             trust.later_root = keyset.later_root();
@@ -208,7 +216,14 @@ impl Recovery {
         let mut secrets = ring.welcome();
         configuration.add_generations(key_certificate.client, &kit.opener(), &mut secrets);
         ring.add_welcome(&secrets);
-        Ok(Self { approver: Approver::Kit(words.clone()), found, trust, key_certificate, ring, deposited: Vec::new() })
+        Ok(Self {
+            approver: Approver::Kit(words.clone()),
+            found: predecessor,
+            trust,
+            key_certificate,
+            ring,
+            deposited: Vec::new(),
+        })
     }
 
     /// Whether this machine will consent to a recovery key, because its words were entered here.
@@ -247,57 +262,59 @@ impl Recovery {
         Profile::enrolled(&*env.disk).is_ok_and(|(profile, ..)| has_new_kit(&profile))
     }
 
-    /// Gives the client new keys on this machine, and with `new_kit` a new recovery kit. A token always brings a new
-    /// kit. `me` names the holder of the backup lock.
+    /// Gives the client new keys on this machine, and with `needs_new_kit` a new recovery kit. A token always brings a
+    /// new kit. `lock_holder` names the holder of the backup lock.
     #[env::boxed]
-    pub async fn replace_keys(&self, env: &Env, new_kit: bool, me: &str) -> Result<Enrollment, Failure> {
-        let _locks = (take_backup_lock(env, me)?, Profile::lock_soon(env).await?);
+    pub async fn replace_keys(&self, env: &Env, needs_new_kit: bool, lock_holder: &str) -> Result<Enrollment, Failure> {
+        let _locks = (take_backup_lock(env, lock_holder)?, Profile::lock_soon(env).await?);
         let mut ring = self.ring.clone();
-        let known = Self::local_profile(env, &self.key_certificate.client.0)?;
-        if let Some(profile) = &known {
+        let local_profile = Self::local_profile(env, &self.key_certificate.client.0)?;
+        if let Some(profile) = &local_profile {
             // Local secrets take precedence over the deposited ring, because backups were encrypted with them.
-            let ring_to_save = ring.clone();
+            let deposited_ring = ring.clone();
             ring.own = profile.present().author().own;
             if let Some(welcome) = &profile.welcome {
                 ring.generations = welcome.generations.clone();
                 ring.index = welcome.index.clone();
             }
-            ring.add(&ring_to_save);
+            ring.add(&deposited_ring);
             ring.add_former(profile.former_identities());
         }
-        self.add_former_identities(env, &mut ring, new_kit).await;
+        self.add_former_identities(env, &mut ring, needs_new_kit).await;
         let secrets = ring.welcome();
-        let next = match &self.approver {
+        let next_keys = match &self.approver {
             Approver::Token { token, .. } => MachineKeys::next_by_token(&*env.rng, token, &self.key_certificate, ring)?,
             Approver::Kit(words) => {
-                let mut next = MachineKeys::next(&*env.rng, &words.kit(), &self.key_certificate, ring, new_kit)?;
+                let mut next_keys =
+                    MachineKeys::next(&*env.rng, &words.kit(), &self.key_certificate, ring, needs_new_kit)?;
                 // Keep a kit that the user has not confirmed yet: this may be its only copy.
-                if !new_kit && known.as_ref().is_some_and(|profile| profile.present().kit().as_ref() == Some(words)) {
-                    next.set_kit(Some(words.kit()));
+                let has_unconfirmed_kit = |profile: &Profile| profile.present().kit().as_ref() == Some(words);
+                if !needs_new_kit && local_profile.as_ref().is_some_and(has_unconfirmed_kit) {
+                    next_keys.set_kit(Some(words.kit()));
                 }
-                next
+                next_keys
             }
         };
         // Start without consent to escrow: a thief may have given the old machine's consent.
-        let new = || Profile::of(next.clone(), self.found.status.enrollment.token, self.trust.clone());
-        let mut profile = known.unwrap_or_else(new);
+        let new_profile = || Profile::of(next_keys.clone(), self.found.status.enrollment.token, self.trust.clone());
+        let mut profile = local_profile.unwrap_or_else(new_profile);
         if let Approver::Token { escrow: Some(key), .. } = self.approver {
             profile.consent.escrow = Some(key);
         }
         profile.welcome = Some(secrets);
         profile.learn(self.trust.clone());
-        profile.prepare(Some(next), &*env.disk)?;
+        profile.prepare(Some(next_keys), &*env.disk)?;
         finish(env, profile).await?.ok_or_else(|| Failure::internal("the new keys are missing"))
     }
 
     /// Resumes an interrupted succession. Returns `None` if there is none, or if it was superseded or denied.
     #[env::boxed]
-    pub async fn resume(env: &Env, me: &str) -> Result<Option<Enrollment>, Failure> {
+    pub async fn resume(env: &Env, lock_holder: &str) -> Result<Option<Enrollment>, Failure> {
         let is_begun = |profile: &Profile| profile.next().is_some_and(|next| next.succession().is_some());
         if !Profile::load(&*env.disk)?.as_ref().is_some_and(is_begun) {
             return Ok(None);
         }
-        let _locks = (take_backup_lock(env, me)?, Profile::lock_soon(env).await?);
+        let _locks = (take_backup_lock(env, lock_holder)?, Profile::lock_soon(env).await?);
         let Some(profile) = Profile::load(&*env.disk)? else { return Ok(None) };
         match finish(env, profile).await {
             Err(failure) if matches!(failure.code, Code::Superseded | Code::Denied | Code::NotFound) => Ok(None),
@@ -319,23 +336,23 @@ async fn finish(env: &Env, mut profile: Profile) -> Result<Option<Enrollment>, F
     let endpoint = Endpoint::bind(env, &next.identity(), any_port(&trust.addresses), false)?;
     let link = Link::new(env, endpoint, trust, Pace::Busy, REMEDY);
     // Get a second confirmation, because giving up the old keys cannot be undone.
-    let decided = link.call_twice(wire::ReplaceKeys { succession }).await;
+    let committed = link.call_twice(wire::ReplaceKeys { succession }).await;
     link.close().await;
-    let enrollment = decided?;
+    let enrollment = committed?;
     profile.learn(link.trust());
     profile.replace(enrollment.clone(), &*env.disk)?;
     Memory::reset_markers(env).await;
     Ok(Some(enrollment))
 }
 
-fn take_backup_lock(env: &Env, me: &str) -> Result<impl Sized + use<>, Failure> {
-    state::try_lock_backups(env, me)?
+fn take_backup_lock(env: &Env, lock_holder: &str) -> Result<impl Sized + use<>, Failure> {
+    state::try_lock_backups(env, lock_holder)?
         .ok_or_else(|| Failure::retry("a backup of this machine is running: wait for it to finish"))
 }
 
 fn unreachable_error(failures: &[Failure]) -> Failure {
-    let each: Vec<&str> = failures.iter().map(|failure| failure.message.as_str()).collect();
-    if each.is_empty() {
+    let messages: Vec<&str> = failures.iter().map(|failure| failure.message.as_str()).collect();
+    if messages.is_empty() {
         Failure::invalid(
             "this machine does not know the cluster's address: add --orchestrator HOST:PORT, as shown on the \
              recovery kit's page",
@@ -344,7 +361,7 @@ fn unreachable_error(failures: &[Failure]) -> Failure {
         Failure::retry(format!(
             "no orchestrator responds: {}. Any orchestrator will do, as long as the cluster has a quorum. If they \
              are lost, restore without them: nuthatch restore --kit-file - --from-storage",
-            each.join("; ")
+            messages.join("; ")
         ))
     }
 }

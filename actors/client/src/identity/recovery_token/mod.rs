@@ -63,23 +63,23 @@ impl TokenClient {
         if let Ok((profile, ..)) = Profile::enrolled(&*env.disk)
             && profile.trust().root == trust.root
         {
-            let mut known = profile.trust();
-            trust.addresses.retain(|address| !known.addresses.contains(address));
-            known.addresses.append(&mut trust.addresses);
-            trust = known;
+            let mut local_trust = profile.trust();
+            trust.addresses.retain(|address| !local_trust.addresses.contains(address));
+            local_trust.addresses.append(&mut trust.addresses);
+            trust = local_trust;
         }
         let identity = Identity::of_client(env.rng.array(), env.rng.array());
         let endpoint = Endpoint::bind(env, &identity, any_port(&trust.addresses), false)?;
         let link = Link::new(env, endpoint, trust, Pace::Busy, REMEDY);
         link.race_first_dial();
-        let found = Self::fetch(&link, token).await;
+        let client = Self::fetch(&link, token).await;
         link.close().await;
-        found.map_err(explain)
+        client.map_err(explain)
     }
 
     /// Fetches the token's client with all pages of its key history, and verifies the records that come with it.
     async fn fetch(link: &Link, token: &RecoveryToken) -> Result<Self, Failure> {
-        let ask = |after: u64| {
+        let fetch_page = |after: u64| {
             link.exchange(move |peer| async move {
                 let proof = token.proof(peer.exporter(wire::KIT_EXPORTER)?);
                 let found = peer.call(wire::FindByToken { proof, after }, REDEEM_TIMEOUT).await?;
@@ -89,10 +89,13 @@ impl TokenClient {
                 Ok((*found, configuration))
             })
         };
-        let (wire::Recoverable { client: found, terms, mut tenures }, configuration) = ask(0).await?;
+        let (wire::Recoverable { client: found, terms, mut tenures }, configuration) = fetch_page(0).await?;
         for _ in 0..limits::KEY_CERTIFICATES_MAX {
-            let Some(last) = tenures.items.last().filter(|_| tenures.more) else { break };
-            let (next, _) = ask(last.number).await?;
+            if !tenures.more {
+                break;
+            }
+            let Some(last) = tenures.items.last() else { break };
+            let (next, _) = fetch_page(last.number).await?;
             tenures.items.extend(next.tenures.items);
             tenures.more = next.tenures.more;
         }
@@ -144,12 +147,14 @@ impl TokenClient {
     /// Takes the client's secrets from the profile of its own machine.
     pub(super) fn open_own(&self, profile: &Profile) -> Result<OpenedRing, Failure> {
         let name = self.name();
-        let secrets = profile.welcome.as_ref().filter(|_| profile.client() == self.recovery.client);
-        let secrets = secrets.ok_or_else(|| {
-            Failure::denied(format!(
-                "this token is for {name:?}, which is another client: ask an admin for the right one"
-            ))
-        })?;
+        let secrets = match &profile.welcome {
+            Some(secrets) if profile.client() == self.recovery.client => secrets,
+            _ => {
+                return Err(Failure::denied(format!(
+                    "this token is for {name:?}, which is another client: ask an admin for the right one"
+                )));
+            }
+        };
         let author = profile.present().author();
         let own = KeyCertificate::open(&author.key_certificate)?;
         if !own.commit_keys().contains(&self.found.status.enrollment.keys.commit) {

@@ -63,11 +63,11 @@ impl Outage {
 /// A storage's record, and the store that was opened from it.
 type OpenStore = (Storage, Arc<dyn TicketedStore>);
 
-/// Access to storages and their copies by ticket, with the state that jobs share.
+/// Access to storages and their copies by ticket, with the state that operations share.
 pub(crate) struct Locations {
     env: Env,
     link: Link,
-    /// The storage that was used last, so that the next job finds its connections open.
+    /// The storage that was used last, so that the next operation finds its connections open.
     last_store: Shared<Option<OpenStore>>,
     /// The only location to read from, if the user has named one.
     only: Option<Box<Location>>,
@@ -79,7 +79,7 @@ pub(crate) struct Locations {
     uncopied: Shared<Vec<Unlisted>>,
     /// Set once the user knows that the named copy lacks older snapshots.
     is_lag_logged: OnceLock<()>,
-    /// The last use of a copy, so that the jobs of one command log it once.
+    /// The last use of a copy, so that the operations of one command log it once.
     fallback: Outage,
 }
 
@@ -192,7 +192,8 @@ impl Locations {
             Failure::new(Code::Unavailable, message)
         };
         snapshots.retain(|snapshot| snapshot.repository == copy.storage.repository);
-        let commits: Vec<_> = snapshots.iter().map(|it| ExpectedObject { key: commit_key(it), len: None }).collect();
+        let commits: Vec<_> =
+            snapshots.iter().map(|snapshot| ExpectedObject { key: commit_key(snapshot), len: None }).collect();
         let objects = TicketedObjects::of_copy(&self.env, self.link.clone(), copy).map_err(unreadable)?;
         let absent = repo::not_found(&objects, &commits).await.map_err(unreadable)?;
         let absent: BTreeSet<ObjectKey> = absent.into_iter().map(|object| object.key).collect();
@@ -218,7 +219,7 @@ impl Locations {
         } else if falls_back && !storage.copies().is_empty() {
             Arc::new(FallbackObjects::new(self, storage, primary, commit_key(snapshot), damaged.clone()))
         } else {
-            // This job's findings are about the primary, even if an earlier job has turned to a copy.
+            // This operation's findings are about the primary, even if an earlier one has turned to a copy.
             self.outage.clear();
             Arc::new(primary)
         };
@@ -246,8 +247,8 @@ impl Locations {
         }
         // Orchestrators give no view of a primary that has lost its marker. It may be back when a chunk is missing.
         self.outage.record(self.env.clock.monotonic());
-        let later = FallbackIndex::without_view(self.link.clone(), self.env.clock.clone(), snapshot);
-        Ok(with_copies(&copies, Segments::default().reading(Arc::new(later))))
+        let deferred_index = FallbackIndex::without_view(self.link.clone(), self.env.clock.clone(), snapshot);
+        Ok(with_copies(&copies, Segments::default().reading(Arc::new(deferred_index))))
     }
 
     /// The copies in the record from which the last context was built.
@@ -270,7 +271,7 @@ impl Locations {
         }
     }
 
-    /// Whether the objects that a job found missing are missing from the primary, rather than from a copy.
+    /// Whether the objects that an operation found missing are missing from the primary, rather than from a copy.
     pub(super) fn has_read_primary(&self) -> bool {
         self.only.is_none() && !self.outage.is_recent(self.env.clock.monotonic())
     }

@@ -1,7 +1,7 @@
 //! Reads each object from the primary, or from a copy if the primary is unreachable, lacks it or has it damaged.
 //!
 //! Invariant: a read that no copy can serve waits for the primary, as it would without copies. Only if a copy has the
-//! whole snapshot does an unreachable object count as missing, so that the job looks for its chunks elsewhere.
+//! whole snapshot does an unreachable object count as missing, so that the reader looks for its chunks elsewhere.
 
 use std::{
     collections::BTreeMap,
@@ -39,7 +39,7 @@ pub struct FallbackObjects {
     copies: Vec<Replica>,
     /// The commit of the snapshot that is read.
     commit: ObjectKey,
-    /// Receives the objects that the primary has lost. The job reports them, and the leader repairs them.
+    /// Receives the objects that the primary has lost. The reader reports them, and the leader repairs them.
     damaged: Arc<DamagedObjects>,
     /// For each object that `find_intact` has examined, the copy to read it from, if any.
     intact: Shared<BTreeMap<ObjectKey, Option<usize>>>,
@@ -129,7 +129,9 @@ impl FallbackObjects {
                 Err(_) => {}
             }
         }
-        if let Some(copy) = without_object.first().filter(|_| *key == self.commit) {
+        if *key == self.commit
+            && let Some(copy) = without_object.first()
+        {
             tracing::warn!(
                 "this snapshot is not in the copy yet; --from-copy {:?} reads the snapshots that are",
                 copy.location.storage.name
@@ -186,7 +188,9 @@ impl Objects for FallbackObjects {
         }
         let is_lost = match self.read_primary(key, range.clone()).await {
             Ok(Some(bytes)) => return Ok(bytes),
-            other => other.is_err(),
+            // The primary is offline, which says nothing about this object.
+            Ok(None) => false,
+            Err(_) => true,
         };
         match self.read_copies(key, range.clone()).await {
             Ok((_, bytes)) => {
@@ -195,7 +199,7 @@ impl Objects for FallbackObjects {
                 }
                 Ok(bytes)
             }
-            // The job can use the intact parts of a damaged object.
+            // The caller can use the intact parts of a damaged object.
             Err(_) if is_lost => self.primary.get(key, range).await,
             Err(without_object) => Box::pin(self.read_uncopied(key, range, without_object)).await,
         }
@@ -209,9 +213,9 @@ impl Objects for FallbackObjects {
     /// Reads a whole object to check its hash. Returns true if the primary cannot supply it intact and a copy can.
     /// Later reads then try that copy first.
     async fn find_intact(&self, key: &ObjectKey) -> bool {
-        let known = self.intact.read().get(key).copied();
-        if let Some(known) = known {
-            return known.is_some();
+        let examined = self.intact.read().get(key).copied();
+        if let Some(examined) = examined {
+            return examined.is_some();
         }
         let primary = self.read_primary(key, None).await;
         let copy = match primary {

@@ -29,7 +29,7 @@ impl Search<'_> {
             // Commits that have keys keep them, whichever entry names them.
             commits.retain(|name| name.lease < former.until && !self.found.contexts.contains_key(name));
 
-            // A commit names the repository. If none can be read, `read` reports each as damaged.
+            // A commit names the repository. If none can be read, `read_commits` reports each as damaged.
             let open = |commit: &[u8]| CommitObject::open(commit, &former.commit_keys);
             let newest = match from_newest(self.objects, former.client, &commits, open).await {
                 Ok(commit) => Some(commit),
@@ -50,8 +50,8 @@ impl Search<'_> {
                 None => Choice::all(commits),
             };
             self.found.skipped.extend(&choice.skipped);
-            let found = self.read(keys, &choice.read).await?;
-            let chain = self.chain(found, &choice.skipped);
+            let records = self.read(keys, &choice.read).await?;
+            let chain = self.chain(records, &choice.skipped);
             self.found.chain.snapshots.splice(0..0, chain.snapshots);
             self.found.chain.undecided.splice(0..0, chain.undecided);
         }

@@ -32,9 +32,9 @@ pub struct Listing {
 }
 
 impl Listing {
-    /// `first` names the snapshot's own segments, which most likely have its chunks.
-    pub fn new(objects: Arc<StoredObjects>, domain: DomainId, first: Vec<ObjectName>) -> Self {
-        Self { objects, domain, first: first.into_iter().collect(), is_logged: AtomicBool::new(false) }
+    /// `preferred_segments` names the snapshot's own segments, which most likely have its chunks.
+    pub fn new(objects: Arc<StoredObjects>, domain: DomainId, preferred_segments: Vec<ObjectName>) -> Self {
+        Self { objects, domain, first: preferred_segments.into_iter().collect(), is_logged: AtomicBool::new(false) }
     }
 
     async fn list(&self, what: &str) -> Result<Vec<(ObjectName, u64)>, RepoError> {
@@ -51,8 +51,12 @@ impl fmt::Debug for Listing {
 }
 
 /// A segment's search priority, highest first.
-fn rank(first: &BTreeSet<ObjectName>, name: &ObjectName, len: u64) -> (bool, bool, Option<u32>, ObjectName) {
-    (first.contains(name), name.lease.is_claim(), len.checked_ilog2(), *name)
+fn rank(
+    preferred_segments: &BTreeSet<ObjectName>,
+    name: &ObjectName,
+    len: u64,
+) -> (bool, bool, Option<u32>, ObjectName) {
+    (preferred_segments.contains(name), name.lease.is_claim(), len.checked_ilog2(), *name)
 }
 
 #[env::boxed]

@@ -94,8 +94,8 @@ impl StoredMachines {
         let objects = Arc::new(StoredObjects::new(env, env.storages.store(storage, credential)?));
         let commits = by_client(objects.list("client").await?);
         if commits.is_empty() {
-            let lacks = "no snapshot. A copy of a storage must include its directory `client`";
-            return Err(nothing(&objects, storage, lacks).await);
+            let what_is_missing = "no snapshot. A copy of a storage must include its directory `client`";
+            return Err(nothing(&objects, storage, what_is_missing).await);
         }
 
         let samples: Vec<_> = commits.iter().map(|(client, names)| (*client, sample(names))).collect();

@@ -158,10 +158,10 @@ impl Reader for StorageReader {
     fn unlisted(&self) -> Vec<Unlisted> {
         let Found { chain, damaged, newer, .. } = &self.found;
         let has_kit = matches!(self.secrets, Secrets::Rings { opener: RingOpener::Kit(_), .. });
-        let to_newer = if has_kit { Obstacle::ReplacedKit } else { Obstacle::LaterKeys };
+        let newer_keys_obstacle = if has_kit { Obstacle::ReplacedKit } else { Obstacle::LaterKeys };
         let mut unlisted = Vec::new();
         for (key, _) in damaged {
-            let obstacle = if newer.contains(&key.name) { to_newer.clone() } else { Obstacle::Damaged };
+            let obstacle = if newer.contains(&key.name) { newer_keys_obstacle.clone() } else { Obstacle::Damaged };
             unlisted.push(Unlisted { obstacle, lease: key.name.lease, record: None });
         }
 

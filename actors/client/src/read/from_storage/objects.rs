@@ -101,7 +101,7 @@ impl StoredObjects {
         }
     }
 
-    /// Retries a request that gets no clear answer, up to `ATTEMPTS_MAX` attempts or until `TIMEOUT`.
+    /// Retries a request that gets no clear answer, up to `ATTEMPTS_MAX` attempts or until `RETRY_TIMEOUT`.
     async fn persist<T, A>(&self, attempt: impl Fn() -> A) -> Result<T, RepoError>
     where
         A: Future<Output = Result<T, StoreError>>,
@@ -113,22 +113,25 @@ impl StoredObjects {
     where
         A: Future<Output = Result<T, StoreError>>,
     {
-        let give_up = self.env.clock.monotonic() + TIMEOUT;
-        let mut tried = 0;
+        let deadline = self.env.clock.monotonic() + TIMEOUT;
+        let mut attempts = 0;
         loop {
-            tried += 1;
+            attempts += 1;
             match attempt().await {
                 Err(error @ StoreError::Unclear { .. })
-                    if tried < attempts_max && self.env.clock.monotonic() < give_up =>
+                    if attempts < attempts_max && self.env.clock.monotonic() < deadline =>
                 {
                     if !self.is_logged.swap(true, Relaxed) {
                         tracing::warn!(%error, "a storage request failed; retrying");
                     }
                     self.retries.fetch_add(1, Relaxed);
-                    pause(&self.env, tried).await;
+                    pause(&self.env, attempts).await;
                 }
                 done => {
-                    self.is_logged.fetch_and(done.is_err(), Relaxed);
+                    // After a success, the next outage is logged again.
+                    if done.is_ok() {
+                        self.is_logged.store(false, Relaxed);
+                    }
                     return Ok(done?);
                 }
             }
@@ -168,13 +171,14 @@ impl StoredObjects {
             |other: ObjectKey| async move { self.store.get_range(&other.to_string(), 0..1).await.is_ok() };
         let read = self.persist_for(self.read_failures.attempts_max(key), || async {
             match self.read_now(&path, range.clone()).await {
-                Err(StoreError::NotFound { what })
-                    if !self
-                        .read_failures
-                        .is_really_missing(key, is_readable, async { self.store.head(MARKER).await.is_ok() })
-                        .await =>
-                {
-                    Err(StoreError::unclear(what, outage_error(key).message))
+                Err(StoreError::NotFound { what }) => {
+                    // A storage whose disk is not mounted reports every object as missing.
+                    let has_marker = async { self.store.head(MARKER).await.is_ok() };
+                    if self.read_failures.is_really_missing(key, is_readable, has_marker).await {
+                        Err(StoreError::NotFound { what })
+                    } else {
+                        Err(StoreError::unclear(what, outage_error(key).message))
+                    }
                 }
                 read => read,
             }
@@ -190,9 +194,8 @@ impl StoredObjects {
         let is_refused = error.kind == Kind::Denied;
         let is_marker_readable =
             async { !is_refused && self.store.get(MARKER, limits::MARKER_BYTES_MAX).await.is_ok() };
-        if !(is_refused || error.kind == Kind::Retry)
-            || !self.read_failures.is_isolated_failure(key, is_readable, is_marker_readable).await
-        {
+        let may_be_isolated = is_refused || error.kind == Kind::Retry;
+        if !may_be_isolated || !self.read_failures.is_isolated_failure(key, is_readable, is_marker_readable).await {
             return Err(error);
         }
         // The storage may have just recovered, so read once more.

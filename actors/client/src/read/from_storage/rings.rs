@@ -85,17 +85,17 @@ impl Gathered {
     /// open get the merged ring. Returns `None` if no ring has opened, or one yields no valid keys.
     fn keys(mut self, client: ClientId) -> Option<Opened> {
         let newer = self.newer();
-        let mut all = self.rings.first()?.0.clone();
+        let mut merged = self.rings.first()?.0.clone();
         for (ring, _) in &self.rings {
-            all.add(ring);
+            merged.add(ring);
         }
-        self.rings.push((all.clone(), self.others));
+        self.rings.push((merged.clone(), self.others));
         let keys = |(mut ring, commits): (Ring, _)| {
-            ring.add(&all);
+            ring.add(&merged);
             Some((Keys::of_ring(&ring, client, self.commit_keys.iter().copied().collect()).ok()?, commits))
         };
         let groups = self.rings.into_iter().map(keys).collect::<Option<_>>()?;
-        Some(Opened { groups, merged: all, newer })
+        Some(Opened { groups, merged, newer })
     }
 }
 
@@ -144,7 +144,7 @@ impl RingOpener {
                     Ok(Some((_, ring))) => return Ok(Some((key.name.lease, ring))),
                     Ok(None) => {}
                     Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => {}
-                    // The storage may deny all, which `keys` finds out.
+                    // The storage may deny all, which `keys_for_commits` finds out.
                     Err(error) if error.kind == Kind::Denied => return Ok(None),
                     Err(error) => return Err(error),
                 }
@@ -160,10 +160,10 @@ impl RingOpener {
         client: ClientId,
         commits: &[ObjectName],
     ) -> Result<Opened, RepoError> {
-        let mut gathered = Gathered::default();
-        let mut failed = None;
+        let mut collected = Gathered::default();
+        let mut last_error = None;
         for ring in self.opened().filter(|(key_certificate, _)| key_certificate.client == client) {
-            gathered.add(None, Some(ring));
+            collected.add(None, Some(ring));
         }
         let get = |name: ObjectName| async move {
             (name, objects.get(&ObjectPrefix::Snapshot(client).object(name), None).await)
@@ -173,22 +173,22 @@ impl RingOpener {
         while let Some((name, commit)) = commits.next().await {
             match commit {
                 Ok(bytes) => {
-                    gathered.uncovered.extend(self.uncovered(&bytes, &client).map(|number| (name, number)));
-                    gathered.add(Some(name), self.open(&bytes, &client));
+                    collected.uncovered.extend(self.uncovered(&bytes, &client).map(|number| (name, number)));
+                    collected.add(Some(name), self.open(&bytes, &client));
                 }
                 // A single object may be denied because it is archived.
                 Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound | Kind::Denied) => {
-                    gathered.add(Some(name), None);
-                    failed = Some(error);
+                    collected.add(Some(name), None);
+                    last_error = Some(error);
                 }
                 Err(error) => return Err(error),
             }
         }
-        let is_other_kit = gathered.uncovered.len() == commit_count;
-        let none = || {
+        let is_other_kit = collected.uncovered.len() == commit_count;
+        let no_keys_error = || {
             if is_other_kit { RepoError::invalid(OTHER_KIT) } else { RepoError::corrupt("their keys cannot be read") }
         };
-        gathered.keys(client).ok_or_else(|| failed.unwrap_or_else(none))
+        collected.keys(client).ok_or_else(|| last_error.unwrap_or_else(no_keys_error))
     }
 
     /// The serial number of a commit's certificate, if this opener does not cover it.

@@ -52,7 +52,7 @@ pub(super) struct OwnKeys {
 /// The result of a search.
 #[derive(Default)]
 pub(super) struct Found {
-    /// The job context for each commit.
+    /// The context for reading each commit.
     pub contexts: BTreeMap<ObjectName, Context>,
     pub chain: Chain,
     /// Commits that cannot be read, and why.
@@ -119,7 +119,7 @@ impl<'a> Search<'a> {
 
     /// Reads the snapshots of the first of `clients` whose key rings open, and those of its former identities.
     async fn by_rings(&mut self, opener: &RingOpener, clients: &[ClientId]) -> Result<(), RepoError> {
-        let mut failed = None;
+        let mut last_error = None;
         for client in clients {
             match self.open_rings(opener, *client).await {
                 Ok((Opened { groups, merged, newer }, skipped)) => {
@@ -132,11 +132,11 @@ impl<'a> Search<'a> {
                     return self.prepend_former(&merged.former(), &merged.domain, &merged.welcome()).await;
                 }
                 // Others may have ids that begin like this one's.
-                Err(error) => failed = Some(error),
+                Err(error) => last_error = Some(error),
             }
         }
         const TYPO: &str = "if you typed the kit, compare each word with your written copy";
-        Err(match failed {
+        Err(match last_error {
             Some(error) if error.kind == Kind::Corrupt => {
                 let message = format!(
                     "this recovery kit decrypts none of its client's snapshots in the storage: {TYPO}. If the kit is \
@@ -146,12 +146,12 @@ impl<'a> Search<'a> {
             }
             Some(error) => error,
             None => {
-                let lacks = format!(
+                let what_is_missing = format!(
                     "no snapshot of client {}..., to which this recovery kit belongs: {TYPO}. A copy of a storage \
                      must include its directory `client`",
                     opener.client()
                 );
-                nothing(self.objects, self.storage, &lacks).await
+                nothing(self.objects, self.storage, &what_is_missing).await
             }
         })
     }
@@ -173,7 +173,7 @@ impl<'a> Search<'a> {
 
     /// Reads the snapshots of all of this machine's identities. It is no error if only some of them have commits.
     async fn by_own_keys(&mut self, keys: &OwnKeys) -> Result<(), RepoError> {
-        let OwnKeys { profile, enrollment, welcome, memory } = keys;
+        let OwnKeys { profile, enrollment, welcome, memory: clone_state } = keys;
         let mut not_found = None;
         for own in profile.all() {
             let client = own.client();
@@ -192,7 +192,7 @@ impl<'a> Search<'a> {
                 // Another machine has kept this former client id.
                 let until = enrollment.former.filter(|former| former.client == client).map(|former| former.until);
                 let is_own = |snapshot: &SnapshotRecord| {
-                    until.is_none_or(|until| snapshot.commit.lease < until) && memory.made(snapshot)
+                    until.is_none_or(|until| snapshot.commit.lease < until) && clone_state.made(snapshot)
                 };
                 chain.snapshots.retain(is_own);
                 chain.undecided.retain(is_own);
@@ -215,12 +215,12 @@ impl<'a> Search<'a> {
     async fn read_own_chain(
         &mut self,
         keys: &OwnKeys,
-        own: &MachineKeys,
+        machine_keys: &MachineKeys,
         commits: Vec<ObjectName>,
     ) -> Result<Chain, RepoError> {
         let OwnKeys { enrollment, welcome, .. } = keys;
-        let client = own.client();
-        let author = own.author();
+        let client = machine_keys.client();
+        let author = machine_keys.author();
         let key_certificate = KeyCertificate::open(&author.key_certificate).map_err(Failure::from)?;
         let open = |commit: &[u8]| CommitObject::open(commit, &key_certificate.commit_keys());
         let keys_as_of = |commit: &CommitBody| {
@@ -231,14 +231,14 @@ impl<'a> Search<'a> {
             }
             // The signed commit names the repository, so the storage's marker is not needed.
             let domain = domain(enrollment, commit.repository, secrets.generation());
-            Keys::new(domain, own.author(), &secrets.generations, secrets.index.clone())
+            Keys::new(domain, machine_keys.author(), &secrets.generations, secrets.index.clone())
         };
 
         let last = from_newest(self.objects, client, &commits, open).await?;
         let choice = self.selection.choose(client, enrollment.domain, commits, last.lease).await?;
         self.found.skipped.extend(&choice.skipped);
-        let found = self.read(keys_as_of(&last)?, &choice.read).await?;
-        let chain = self.chain(found, &choice.skipped);
+        let records = self.read(keys_as_of(&last)?, &choice.read).await?;
+        let chain = self.chain(records, &choice.skipped);
 
         // After a rollback, the last lease is not the newest, and its key ring may lack secrets.
         if let Some(newest) = chain.snapshots.last().filter(|newest| newest.commit.lease != last.lease) {
@@ -256,24 +256,24 @@ impl<'a> Search<'a> {
         if !names.is_empty() {
             return Ok(names);
         }
-        let lacks = format!(
+        let what_is_missing = format!(
             "no snapshot of client {client}: either these are the wrong keys, or the client never backed up to this \
              storage"
         );
-        Err(nothing(self.objects, self.storage, &lacks).await)
+        Err(nothing(self.objects, self.storage, &what_is_missing).await)
     }
 
     /// Reads commits with these keys, and keeps the keys for them.
     pub async fn read(&mut self, keys: Keys, commits: &[ObjectName]) -> Result<Vec<SnapshotRecord>, RepoError> {
         let client = keys.client();
         let context = Context::new(self.env, self.objects.clone(), Arc::new(keys));
-        let mut found = Vec::new();
-        for (object, shown) in commits.iter().zip(repo::show_all(&context, commits).await) {
+        let mut records = Vec::new();
+        for (object, snapshot_read) in commits.iter().zip(repo::show_all(&context, commits).await) {
             self.found.contexts.insert(*object, context.clone());
-            match shown {
+            match snapshot_read {
                 Ok(snapshot) => {
                     self.dates.granted.extend(snapshot.manifest.granted().map(|granted| (snapshot.id, granted)));
-                    found.push(record(snapshot));
+                    records.push(record(snapshot));
                 }
                 Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound | Kind::Invalid) => {
                     self.note_damaged(client, *object, error);
@@ -281,7 +281,7 @@ impl<'a> Search<'a> {
                 Err(error) => return Err(error),
             }
         }
-        Ok(found)
+        Ok(records)
     }
 
     /// Records a commit that cannot be read, and whether the skipped commits might have the key that it lacks.
@@ -329,17 +329,18 @@ impl<'a> Search<'a> {
             self.selection.search_records(domain, client).await;
         }
         let Found { chain, purged, .. } = &mut self.found;
-        purged.extend(chain.snapshots.extract_if(.., |it| self.selection.is_purged(&it.id)));
-        purged.extend(chain.undecided.extract_if(.., |it| self.selection.is_purged(&it.id)));
+        purged.extend(chain.snapshots.extract_if(.., |snapshot| self.selection.is_purged(&snapshot.id)));
+        purged.extend(chain.undecided.extract_if(.., |snapshot| self.selection.is_purged(&snapshot.id)));
     }
 }
 
-/// Builds an error that explains why no commits were found. `lacks` completes the sentence "the location has ...".
-pub(super) async fn nothing(objects: &StoredObjects, storage: &Storage, lacks: &str) -> RepoError {
+/// Builds an error that explains why no commits were found. `what_is_missing` completes the sentence "the location has
+/// ...".
+pub(super) async fn nothing(objects: &StoredObjects, storage: &Storage, what_is_missing: &str) -> RepoError {
     let location = format!("{}/{}", storage.bucket, storage.prefix);
     let location = location.trim_end_matches('/');
     match objects.whole(MARKER, limits::MARKER_BYTES_MAX).await {
-        Ok(_) => RepoError::new(Kind::NotFound, format!("{location} has {lacks}")),
+        Ok(_) => RepoError::new(Kind::NotFound, format!("{location} has {what_is_missing}")),
         Err(error) if error.kind == Kind::NotFound => RepoError::new(
             Kind::NotFound,
             format!(
@@ -363,27 +364,28 @@ pub(super) async fn from_newest<T, E: std::error::Error + Send + Sync + 'static>
     commits: &[ObjectName],
     open: impl Fn(&[u8]) -> Result<T, E>,
 ) -> Result<T, RepoError> {
-    let mut failed = RepoError::from(Failure::new(Code::NotFound, "there is no commit"));
-    let mut refused = 0;
+    let mut last_error = RepoError::from(Failure::new(Code::NotFound, "there is no commit"));
+    let mut denied_count = 0;
     for name in commits.iter().rev() {
         let key = ObjectPrefix::Snapshot(client).object(*name);
         match repo::Objects::get(objects, &key, None).await {
             Ok(bytes) => match open(&bytes) {
-                Ok(found) => return Ok(found),
-                Err(error) => failed = RepoError::corrupt(format!("{key} cannot be read")).because(error),
+                Ok(value) => return Ok(value),
+                Err(error) => last_error = RepoError::corrupt(format!("{key} cannot be read")).because(error),
             },
             // A single object may be denied because it is archived.
-            Err(error) if error.kind == Kind::Denied && refused < REFUSED_MAX => {
-                (failed, refused) = (error, refused + 1)
+            Err(error) if error.kind == Kind::Denied && denied_count < REFUSED_MAX => {
+                last_error = error;
+                denied_count += 1;
             }
-            Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => failed = error,
+            Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => last_error = error,
             Err(error) => return Err(error),
         }
     }
-    if failed.kind == Kind::Denied {
-        return Err(failed);
+    if last_error.kind == Kind::Denied {
+        return Err(last_error);
     }
-    Err(RepoError::corrupt("none of the client's snapshots can be read").because(failed))
+    Err(RepoError::corrupt("none of the client's snapshots can be read").because(last_error))
 }
 
 /// A domain record sufficient for reading. Only orchestrators have the real chunking and compression settings.

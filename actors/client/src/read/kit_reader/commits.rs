@@ -18,11 +18,11 @@ const IN_FLIGHT: usize = 16;
 impl KitReader {
     /// Leaves out the snapshots that were made under later keys than those in the ring.
     pub(super) async fn exclude_later_keys(&mut self) -> Result<(), RepoError> {
-        let known = self.certificate.commit_keys();
-        let newest = self.search(|_, _, certificate| known.contains(&certificate.commit)).await?;
-        let last = newest.map(|(commit, _)| commit.lease);
+        let commit_keys = self.certificate.commit_keys();
+        let newest = self.search(|_, _, certificate| commit_keys.contains(&certificate.commit)).await?;
+        let last_readable_lease = newest.map(|(commit, _)| commit.lease);
         let snapshots = self.own_snapshots().await?;
-        let later = snapshots.into_iter().filter(|snapshot| Some(snapshot.commit.lease) > last);
+        let later = snapshots.into_iter().filter(|snapshot| Some(snapshot.commit.lease) > last_readable_lease);
         self.undecryptable = later.map(|snapshot| Unlisted::of(snapshot, Obstacle::LaterKeys)).collect();
         self.decrypts_until = self.undecryptable.iter().map(|snapshot| snapshot.lease).min();
         Ok(())
@@ -31,15 +31,16 @@ impl KitReader {
     /// Adds the former identities from the ring in a commit. The ledger keeps only the first ring of each key
     /// certificate, which lacks them if the machine separated under a release before 0.4.0.
     pub(super) async fn find_former_identities(&mut self) -> Result<(), RepoError> {
-        let former = |reader: &Self, commit: &CommitBody, certificate: &KeyCertificate| {
+        let identities_in = |reader: &Self, commit: &CommitBody, certificate: &KeyCertificate| {
             let mut openers = std::iter::once(&reader.deposited).chain(&reader.opener);
             let key = openers.find_map(|opener| opener.key(commit, certificate));
             let ring = key.and_then(|key| certificate.open_ring(&key, &commit.ring.0).ok());
             ring.map(|ring| ring.former()).unwrap_or_default()
         };
-        let found = self.search(|reader, commit, certificate| !former(reader, commit, certificate).is_empty()).await?;
+        let found =
+            self.search(|reader, commit, certificate| !identities_in(reader, commit, certificate).is_empty()).await?;
         if let Some((commit, certificate)) = found {
-            let identities = former(self, &commit, &certificate);
+            let identities = identities_in(self, &commit, &certificate);
             self.ring.add_former(identities);
         }
         Ok(())
@@ -66,8 +67,8 @@ impl KitReader {
             for snapshot in batch {
                 let keys = self.keys(&configuration, snapshot)?;
                 let context = self.locations.context(&configuration, keys, snapshot, true)?;
-                reads
-                    .push(read_commit(context, ObjectPrefix::Snapshot(snapshot.client).object(snapshot.commit.object)));
+                let key = ObjectPrefix::Snapshot(snapshot.client).object(snapshot.commit.object);
+                reads.push(read_commit(context, key));
             }
             for read in join_all(reads).await {
                 if let Some((commit, certificate)) = read?
