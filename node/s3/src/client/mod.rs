@@ -2,40 +2,19 @@
 //!
 //! Invariant: a `TicketedStore` holds no credential and sends nothing but what a ticket
 //! signed; only an `ObjectStore` holds one, and no error text ever contains it.
+//!
+//! `location` says where a repository is, and `transport` reaches its server. `tickets` and `stores` read and write
+//! objects. `probe`, `provision`, `locks` and `versioning` test, create and protect a bucket.
 
-mod address;
-mod body;
-mod body_buffers;
 pub(crate) mod built_in;
-mod ca;
-mod certificate_errors;
-mod certificate_validity;
-mod connection;
-mod deletion;
-mod directory_store;
-mod failover;
-mod histories;
-mod lifecycle;
-mod listing;
 mod location;
 mod locks;
-mod object_store;
-mod overwritten;
-mod policy;
 mod probe;
 mod provision;
-mod proxy_fallback;
-pub mod region;
-mod relay;
-mod response;
-mod roaming;
-mod route;
-mod signed;
-mod ticket_signer;
-mod ticketed_store;
-mod undelete;
-mod upload_form;
-mod versions;
+mod stores;
+mod tickets;
+mod transport;
+mod versioning;
 
 use std::{fmt, sync::Arc};
 
@@ -45,23 +24,38 @@ use protocol::{
     time::UnixMillis,
 };
 
-pub(crate) use self::deletion::PROBES;
-pub use self::{
-    address::{Address, Bucket},
-    ca::certificates,
-    directory_store::directory_storage,
-    location::{PLAIN_HTTP_RISK, is_bucket, is_remote_http},
-    policy::{bucket_policy, user_policy},
-    probe::{ProbeResult, Verdict},
-    provision::Provisioned,
-    undelete::{UndeleteError, UndeleteStats},
-};
+pub(crate) use self::versioning::deletion::PROBES;
 use self::{
-    connection::StorageConnection, directory_store::DirectoryStore, location::BucketLocation,
-    object_store::S3ObjectStore, ticketed_store::S3TicketedStore, upload_form::UploadForm,
+    location::BucketLocation,
+    stores::{
+        directory_store::{self, DirectoryStore},
+        object_store::S3ObjectStore,
+    },
+    tickets::{
+        roaming,
+        ticketed_store::S3TicketedStore,
+        upload_form::{self, UploadForm},
+    },
+    transport::connection::{self, StorageConnection},
+    versioning::undelete,
+};
+pub use self::{
+    location::{
+        PLAIN_HTTP_RISK,
+        address::{Address, Bucket},
+        ca::certificates,
+        is_bucket, is_remote_http, region,
+    },
+    probe::{ProbeResult, Verdict},
+    provision::{
+        Provisioned,
+        policy::{bucket_policy, user_policy},
+    },
+    stores::directory_store::directory_storage,
+    versioning::undelete::{UndeleteError, UndeleteStats},
 };
 #[cfg(fuzzing)]
-pub use self::{listing::page as listing_page, response::failure_in};
+pub use self::{stores::listing::page as listing_page, transport::response::failure_in};
 
 /// Connects to storages over HTTP.
 pub struct S3Storages {

@@ -26,12 +26,14 @@ use protocol::{
 
 use self::retention::{Retention, Rule, denial};
 use super::{
-    deletion,
-    histories::{Histories, History},
     location::invalid,
-    object_store::S3ObjectStore,
-    overwritten::object_name,
-    versions::Version,
+    stores::object_store::S3ObjectStore,
+    versioning::{
+        deletion,
+        histories::{Histories, History},
+        overwritten::object_name,
+        versions::Version,
+    },
 };
 
 /// The directories of a repository.

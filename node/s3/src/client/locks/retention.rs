@@ -8,12 +8,14 @@ use protocol::{
 };
 
 use crate::client::{
-    body::error_of,
     location::invalid,
-    object_store::S3ObjectStore,
     probe::bucket::setting,
-    response::{element, failure_in, is_transient},
-    versions::Version,
+    stores::object_store::S3ObjectStore,
+    transport::{
+        body::error_of,
+        response::{element, failure_in, is_transient},
+    },
+    versioning::versions::Version,
 };
 
 const COMPLIANCE: &str = "COMPLIANCE";

@@ -8,11 +8,14 @@ use protocol::limits::{PUT_TICKET_SECS, STORE_ERROR_BYTES_MAX, STORE_LIST_BYTES_
 
 use super::{Probe, ProbeResult};
 use crate::client::{
-    body::{body_of, error_of},
-    built_in, deletion,
-    object_store::S3ObjectStore,
-    region,
-    response::{element, is_transient},
+    built_in,
+    location::region,
+    stores::object_store::S3ObjectStore,
+    transport::{
+        body::{body_of, error_of},
+        response::{element, is_transient},
+    },
+    versioning::deletion,
 };
 
 /// A larger clock skew is reported.

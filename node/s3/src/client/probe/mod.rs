@@ -23,7 +23,11 @@ use futures_util::future::{FutureExt as _, join_all, ok};
 use protocol::{ids::Sha256, wire::PutTicket};
 
 pub use self::result::{ProbeResult, Verdict};
-use super::{built_in::NAME_BYTES_MAX, deletion, lifecycle, object_store::S3ObjectStore};
+use super::{
+    built_in::NAME_BYTES_MAX,
+    stores::object_store::S3ObjectStore,
+    versioning::{deletion, lifecycle},
+};
 
 /// The check of whether the server obeys headers that were not signed.
 pub const UNSIGNED_HEADERS: &str = "unsigned_headers";

@@ -4,7 +4,7 @@ use ::env::{ObjectStore as _, TicketedStore as _, store::StoreError};
 use protocol::{ids::Sha256, limits::PUT_TICKET_SECS, time::UnixMillis, wire::PutTicket};
 
 use super::{Probe, ProbeResult};
-use crate::client::{built_in::LARGE_BYTES, location::invalid, response::BODY_LIMIT};
+use crate::client::{built_in::LARGE_BYTES, location::invalid, transport::response::BODY_LIMIT};
 
 /// The header with which an upload becomes a copy of another object.
 pub const COPY_SOURCE: &str = "x-amz-copy-source";

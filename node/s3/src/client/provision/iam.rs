@@ -9,9 +9,11 @@ use serde_json::Value;
 use super::Admin;
 use crate::client::{
     S3Storages,
-    location::invalid,
-    region::{Partition, is_aws},
-    response::element,
+    location::{
+        invalid,
+        region::{Partition, is_aws},
+    },
+    transport::response::element,
 };
 
 /// The part of the bucket's name that fits into a user name of 64 characters.

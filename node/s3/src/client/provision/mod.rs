@@ -4,6 +4,7 @@
 
 mod iam;
 mod minio;
+pub mod policy;
 
 use std::time::Duration;
 
@@ -15,18 +16,19 @@ use protocol::{
     record::{Storage, StorageCredential},
 };
 
+use self::policy::user_policy;
 use super::{
     S3Storages,
-    body::error_of,
-    lifecycle::Rules,
-    location::invalid,
+    built_in::RETENTION_DAYS,
+    location::{invalid, region},
     locks::retention::Rule,
-    object_store::S3ObjectStore,
-    policy::user_policy,
-    region,
-    response::{element, failure_in},
+    stores::object_store::S3ObjectStore,
+    transport::{
+        body::error_of,
+        response::{element, failure_in},
+    },
+    versioning::lifecycle::Rules,
 };
-use crate::client::built_in::RETENTION_DAYS;
 
 const XMLNS: &str = r#"xmlns="http://s3.amazonaws.com/doc/2006-03-01/""#;
 /// The number of seconds for which a new key may be unknown. AWS takes about ten to spread it.

@@ -24,7 +24,7 @@ use protocol::{
     wire::{PutTicket, ReadTicket},
 };
 
-use super::{Bucket, location::invalid};
+use crate::client::{Bucket, location::invalid};
 
 /// The start of the endpoint of a directory.
 pub const SCHEME: &str = "file://";

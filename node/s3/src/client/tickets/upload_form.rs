@@ -4,7 +4,7 @@ use ::env::{ObjectStore as _, store::StoreError};
 use bytes::Bytes;
 use protocol::record::{Storage, StorageCredential, StorageFlag};
 
-use super::{ProbeResult, S3Storages, deletion, probe::bucket::setting};
+use crate::client::{ProbeResult, S3Storages, probe::bucket::setting, versioning::deletion};
 
 const BODY: &[u8] = b"Nuthatch tests which upload headers this storage accepts.\n";
 

@@ -6,11 +6,12 @@ use hyper::Method;
 use md5::{Digest as _, Md5};
 use protocol::limits::STORE_ERROR_BYTES_MAX;
 
-use super::{body::error_of, object_store::S3ObjectStore, response::is_transient};
+use super::object_store::S3ObjectStore;
+use crate::client::transport::{body::error_of, response::is_transient};
 
 impl S3ObjectStore {
     /// Signs and sends a request for a path with its query. Returns the status and the body of the last answer.
-    pub(super) async fn send_signed(
+    pub(crate) async fn send_signed(
         &self,
         what: &str,
         service: &str,
@@ -30,7 +31,7 @@ impl S3ObjectStore {
     }
 
     /// Puts a setting of a bucket or of an object, for which servers demand a `Content-MD5`.
-    pub(super) async fn put_document(
+    pub(crate) async fn put_document(
         &self,
         what: &str,
         path: &str,

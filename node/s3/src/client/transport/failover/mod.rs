@@ -29,7 +29,8 @@ use tokio::{runtime::Handle, task::JoinSet, time::timeout};
 
 pub use self::answer::AddressState;
 use self::ping::{Pinger, Pong, Reaction};
-use super::{location::BucketLocation, route::Route};
+use super::route::Route;
+use crate::client::location::BucketLocation;
 
 /// The addresses of one name that are considered.
 const ADDRESSES_MAX: usize = 8;

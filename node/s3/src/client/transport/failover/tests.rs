@@ -18,7 +18,9 @@ use tokio_rustls::TlsAcceptor;
 
 use super::*;
 use crate::client::{
-    Bucket, body::body_of, connection::StorageConnection, ticket_signer::TicketSigner, ticketed_store::S3TicketedStore,
+    Bucket,
+    tickets::{ticket_signer::TicketSigner, ticketed_store::S3TicketedStore},
+    transport::{body::body_of, connection::StorageConnection},
 };
 
 /// The behaviour of a server.

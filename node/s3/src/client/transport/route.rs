@@ -12,11 +12,8 @@ use reqx::{
     prelude::{Client, RedirectPolicy, RetryPolicy, StatusPolicy},
 };
 
-use super::{
-    failover::Liveness,
-    location::{BucketLocation, invalid},
-    relay::Relay,
-};
+use super::{failover::Liveness, relay::Relay};
+use crate::client::location::{BucketLocation, invalid};
 
 /// The idle timeout. It is shorter than that of servers, so that a request seldom gets a closing connection. Backblaze
 /// B2 waits five seconds.

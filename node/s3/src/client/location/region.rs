@@ -3,7 +3,10 @@
 use hyper::Method;
 use protocol::{limits::STORE_ERROR_BYTES_MAX, record::Storage};
 
-use super::{body::error_of, object_store::S3ObjectStore, response::element};
+use crate::client::{
+    stores::object_store::S3ObjectStore,
+    transport::{body::error_of, response::element},
+};
 
 /// The region that servers without regions expect.
 pub const DEFAULT: &str = "us-east-1";

@@ -12,13 +12,15 @@ use protocol::{
 };
 
 use super::{
-    built_in::TRASH_HEADER,
     histories::{Histories, History},
-    object_store::S3ObjectStore,
     overwritten::{self, Outcome},
-    probe::bucket::setting,
-    response::{element, failure_in},
     versions::Version,
+};
+use crate::client::{
+    built_in::TRASH_HEADER,
+    probe::bucket::setting,
+    stores::object_store::S3ObjectStore,
+    transport::response::{element, failure_in},
 };
 
 /// The directories of a repository that hold backup data and ledger backups.
@@ -163,7 +165,7 @@ impl Plan {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::histories::grouped;
+    use crate::client::versioning::histories::grouped;
 
     #[test]
     fn plan_is_the_same_for_every_page_size() {

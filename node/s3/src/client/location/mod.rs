@@ -1,7 +1,11 @@
-//! A repository's location: the validated form of a `Storage` record.
+//! A repository's location: the validated form of a `Storage` record, and the parsers for its address, region and CA.
 //!
 //! Invariant: no field needs escaping in a URL, header or signature. Plain HTTP is limited to loopback unless an admin
 //! has allowed it.
+
+pub mod address;
+pub mod ca;
+pub mod region;
 
 use std::net::IpAddr;
 
@@ -14,7 +18,7 @@ use protocol::{
 };
 use rustls::{RootCertStore, pki_types::CertificateDer};
 
-use super::upload_form::UploadForm;
+use super::tickets::upload_form::UploadForm;
 
 /// A repository's address.
 #[derive(Debug, Clone)]

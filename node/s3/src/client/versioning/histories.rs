@@ -6,11 +6,11 @@ use ::env::store::StoreError;
 use hyper::Method;
 use protocol::limits::STORE_LIST_BYTES_MAX;
 
-use super::{
-    body::body_of,
+use super::versions::{self, Version, VersionPage};
+use crate::client::{
     location::invalid,
-    object_store::{EMPTY_PAGES_MAX, PAGE_KEYS, S3ObjectStore, endless},
-    versions::{self, Version, VersionPage},
+    stores::object_store::{EMPTY_PAGES_MAX, PAGE_KEYS, S3ObjectStore, endless},
+    transport::body::body_of,
 };
 
 /// All versions of one object. Servers differ in the order in which they list them.

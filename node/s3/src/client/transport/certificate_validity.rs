@@ -9,7 +9,7 @@ use hyper::http::uri::Authority;
 use node_host::notify::Trust;
 use protocol::time::UnixMillis;
 
-use super::location::BucketLocation;
+use crate::client::location::BucketLocation;
 
 /// The DER tags of a certificate's optional version, and of the two forms of a time (RFC 5280, section 4.1).
 const VERSION: u8 = 0xa0;

@@ -33,23 +33,25 @@ use protocol::{
     wire::{PutTicket, ReadTicket},
 };
 
-use super::{
-    body::{body_of, error_of},
+use super::listing::{Page, is_archive_class, page};
+use crate::client::{
     built_in,
-    connection::{ORCHESTRATOR_POOL_MAX, Response, StorageConnection},
-    deletion, lifecycle,
-    listing::{Page, is_archive_class, page},
     location::{BucketLocation, invalid},
     locks,
-    response::{failure_in, failure_of, is_transient},
-    ticket_signer::TicketSigner,
-    ticketed_store::S3TicketedStore,
+    tickets::{ticket_signer::TicketSigner, ticketed_store::S3TicketedStore},
+    transport::{
+        body::{body_of, error_of},
+        certificate_validity,
+        connection::{ORCHESTRATOR_POOL_MAX, Response, StorageConnection},
+        response::{failure_in, failure_of, is_transient},
+    },
+    versioning::{deletion, lifecycle},
 };
 
 /// The page size of a listing, which every S3 server allows.
-pub(super) const PAGE_KEYS: u32 = 1000;
+pub(crate) const PAGE_KEYS: u32 = 1000;
 /// Pages in a row with nothing on them.
-pub(super) const EMPTY_PAGES_MAX: u32 = 10_000;
+pub(crate) const EMPTY_PAGES_MAX: u32 = 10_000;
 /// The validity of this store's own pre-signed requests. It covers the permitted clock skew.
 const OWN_REQUEST: Duration = Duration::from_secs(PUT_TICKET_SECS);
 
@@ -61,12 +63,12 @@ const RETRIES_MAX: u32 = 6;
 /// Access to one storage with its credential.
 #[derive(Clone)]
 pub struct S3ObjectStore {
-    pub(super) line: Arc<StorageConnection>,
-    pub(super) signer: TicketSigner,
-    pub(super) ticketed: S3TicketedStore,
+    pub(crate) line: Arc<StorageConnection>,
+    pub(crate) signer: TicketSigner,
+    pub(crate) ticketed: S3TicketedStore,
     s3: s3::Client,
-    pub(super) clock: Arc<dyn Clock>,
-    pub(super) blocking: Arc<dyn Blocking>,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) blocking: Arc<dyn Blocking>,
     /// The number of times that a request without a clear answer is repeated.
     retries: u32,
 }
@@ -86,12 +88,12 @@ impl S3ObjectStore {
     }
 
     /// Makes the store repeat requests that get no clear answer, for a command that has no retry loop of its own.
-    pub(super) fn retrying(self) -> Self {
+    pub(crate) fn retrying(self) -> Self {
         Self { retries: RETRIES_MAX, ..self }
     }
 
     /// Repeats a request while it gets no clear answer, if this store retries.
-    pub(super) async fn retry<T, A>(&self, request: impl Fn() -> A) -> Result<T, StoreError>
+    pub(crate) async fn retry<T, A>(&self, request: impl Fn() -> A) -> Result<T, StoreError>
     where
         A: Future<Output = Result<T, StoreError>>,
     {
@@ -100,14 +102,14 @@ impl S3ObjectStore {
 
     /// Sends a request without a body. If this store retries, a transient status is repeated too. The last response is
     /// returned whatever its status.
-    pub(super) async fn send(&self, what: &str, method: Method, url: &str, len: u64) -> Result<Response, StoreError> {
+    pub(crate) async fn send(&self, what: &str, method: Method, url: &str, len: u64) -> Result<Response, StoreError> {
         let attempt = || Box::pin(self.line.send(what, method.clone(), url, &[], None, len));
         self.retry_while(attempt, |response| is_transient(response.status().as_u16())).await
     }
 
     /// Repeats a request with growing pauses while it fails with `Unclear`, or `is_unclear` holds for its answer. After
     /// `self.retries` repetitions or `RETRY_TIMEOUT`, the last result is returned.
-    pub(super) async fn retry_while<T, A>(
+    pub(crate) async fn retry_while<T, A>(
         &self,
         request: impl Fn() -> A,
         is_unclear: fn(&T) -> bool,
@@ -132,7 +134,7 @@ impl S3ObjectStore {
     }
 
     /// Sends a request for a key, or for the bucket if the key is empty. The response has at most `len` bytes.
-    pub(super) async fn ask(
+    pub(crate) async fn ask(
         &self,
         what: &str,
         method: Method,
@@ -145,7 +147,7 @@ impl S3ObjectStore {
     }
 
     /// Tries to overwrite an object, and returns whether that was allowed.
-    pub(super) async fn overwrite(&self, path: &str, body: Bytes) -> Result<bool, StoreError> {
+    pub(crate) async fn overwrite(&self, path: &str, body: Bytes) -> Result<bool, StoreError> {
         // A bucket that demands a checksum would refuse a pre-signed upload for that reason alone.
         let mut location = BucketLocation::clone(&self.line.location);
         location.form.conditional = false;
@@ -155,7 +157,7 @@ impl S3ObjectStore {
     }
 
     /// Sends a ticket as it is. Only a clear answer counts as a refusal: anything else is repeated, and then an error.
-    pub(super) async fn is_accepted(&self, ticket: &PutTicket, body: Bytes) -> Result<bool, StoreError> {
+    pub(crate) async fn is_accepted(&self, ticket: &PutTicket, body: Bytes) -> Result<bool, StoreError> {
         match self.retry(|| Box::pin(self.ticketed.send("a test object", ticket, body.clone(), None))).await {
             Ok(()) => Ok(true),
             Err(error @ (StoreError::Unclear { .. } | StoreError::Full { .. })) => Err(error),
@@ -171,7 +173,7 @@ impl S3ObjectStore {
     }
 
     /// Returns a successful response, and converts any other into the error that its status and body describe.
-    pub(super) async fn well(&self, what: &str, response: Response) -> Result<Response, StoreError> {
+    pub(crate) async fn well(&self, what: &str, response: Response) -> Result<Response, StoreError> {
         match response.status() {
             status if status.is_success() => Ok(response),
             status => Err(failure_in(what, status.as_u16(), &error_of(&self.line, what, response).await)),
@@ -363,7 +365,7 @@ impl ObjectStore for S3ObjectStore {
     }
 
     async fn certificate_validity(&self) -> Result<Option<Range<UnixMillis>>, StoreError> {
-        super::certificate_validity::ask(&self.line.location).await
+        certificate_validity::ask(&self.line.location).await
     }
 
     async fn is_full(&self) -> Result<bool, StoreError> {
@@ -382,6 +384,6 @@ impl ObjectStore for S3ObjectStore {
     }
 }
 
-pub(super) fn endless<T>(what: String) -> Result<T, StoreError> {
+pub(crate) fn endless<T>(what: String) -> Result<T, StoreError> {
     Err(StoreError::unclear(what, "its pages repeat, or never end"))
 }

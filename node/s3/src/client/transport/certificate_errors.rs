@@ -5,7 +5,7 @@ use std::error::Error;
 use node_host::tls_error;
 use rustls::CertificateError;
 
-use super::location::BucketLocation;
+use crate::client::location::BucketLocation;
 
 /// The explanation and remedy for an error whose cause is a refused certificate, or an answer that is not TLS. Returns
 /// `None` for other errors.

@@ -2,7 +2,7 @@
 
 use hyper::{HeaderMap, StatusCode};
 
-use crate::client::response::element;
+use crate::client::transport::response::element;
 
 /// The meaning of an answer for its address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -30,7 +30,7 @@ use protocol::{
     wire::{PutTicket, ReadTicket},
 };
 
-use super::location::{BucketLocation, invalid};
+use crate::client::location::{BucketLocation, invalid};
 
 /// Holds the credential, and signs with it. Debug output of `Identity` hides it.
 #[derive(Debug, Clone)]

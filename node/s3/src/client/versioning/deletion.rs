@@ -13,14 +13,16 @@ use data_encoding::HEXLOWER;
 use hyper::{HeaderMap, Method};
 use node_host::OsRandom;
 
-use super::{
-    body::error_of,
+use super::lifecycle::Rules;
+use crate::client::{
     built_in::TRASH_HEADER,
-    lifecycle::Rules,
-    object_store::S3ObjectStore,
+    location::region,
     probe::bucket::setting,
-    region,
-    response::{element, failure_in, is_transient},
+    stores::object_store::S3ObjectStore,
+    transport::{
+        body::error_of,
+        response::{element, failure_in, is_transient},
+    },
 };
 
 /// The directory of all probe objects in a repository.

@@ -16,9 +16,10 @@ use protocol::{
     time::UnixMillis,
 };
 
-use super::{
-    body::body_of, histories::History, location::BucketLocation, object_store::S3ObjectStore, upload_form::UploadForm,
-    versions::Version,
+use super::{histories::History, versions::Version};
+use crate::client::{
+    location::BucketLocation, stores::object_store::S3ObjectStore, tickets::upload_form::UploadForm,
+    transport::body::body_of,
 };
 
 /// The result for one object.

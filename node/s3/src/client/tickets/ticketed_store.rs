@@ -20,13 +20,15 @@ use protocol::{
     wire::{PutTicket, ReadTicket},
 };
 
-use super::{
-    body::{body_of, cut, error_of, part_of, slices},
-    connection::{REROUTES_MAX, StorageConnection, time_for},
-    failover::AddressState,
+use crate::client::{
     location::invalid,
-    response::{failure_in, upload_failure},
-    route::Route,
+    transport::{
+        body::{body_of, cut, error_of, part_of, slices},
+        connection::{REROUTES_MAX, StorageConnection, time_for},
+        failover::AddressState,
+        response::{failure_in, upload_failure},
+        route::Route,
+    },
 };
 
 /// A client's access to one storage, by tickets.
@@ -79,7 +81,7 @@ impl S3TicketedStore {
     }
 
     /// Sends a ticket as it is, without checking it.
-    pub(super) async fn send(
+    pub(crate) async fn send(
         &self,
         what: &str,
         ticket: &PutTicket,

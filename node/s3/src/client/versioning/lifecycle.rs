@@ -8,13 +8,13 @@ use hyper::Method;
 use protocol::names::MARKER;
 use serde::{Deserialize, de::IgnoredAny};
 
-use super::{
+use crate::client::{
     PROBES, ProbeResult,
-    object_store::S3ObjectStore,
+    built_in::RETENTION_DAYS,
     probe::bucket::setting,
-    response::{clean, failure_in, is_transient},
+    stores::object_store::S3ObjectStore,
+    transport::response::{clean, failure_in, is_transient},
 };
-use crate::client::built_in::RETENTION_DAYS;
 
 /// The header with which a storage announces that it will delete an object.
 pub const EXPIRATION_HEADER: &str = "x-amz-expiration";

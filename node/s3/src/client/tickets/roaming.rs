@@ -31,12 +31,14 @@ use tokio::{
     time::timeout,
 };
 
-use super::{
+use super::ticketed_store::S3TicketedStore;
+use crate::client::{
     S3Storages,
-    connection::{CLIENT_POOL_MAX, StorageConnection},
     location::BucketLocation,
-    relay::Relay,
-    ticketed_store::S3TicketedStore,
+    transport::{
+        connection::{CLIENT_POOL_MAX, StorageConnection},
+        relay::Relay,
+    },
 };
 
 /// The pause between probes, each of which costs a TLS handshake.

@@ -24,11 +24,13 @@ use tokio::io::AsyncReadExt as _;
 use super::{
     certificate_errors,
     failover::{AddressState, Failover, Unanswered},
-    lifecycle::EXPIRATION_HEADER,
-    location::{BucketLocation, invalid},
     proxy_fallback::ProxyFallback,
     response::{unclear, unconnected},
     route::Route,
+};
+use crate::client::{
+    location::{BucketLocation, invalid},
+    versioning::lifecycle::EXPIRATION_HEADER,
 };
 
 /// Unused connections that a client keeps, so that a full window needs no new handshakes.
