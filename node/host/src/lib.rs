@@ -23,6 +23,7 @@ pub mod human;
 mod installer;
 pub mod local;
 mod memory_dir;
+pub mod mount_table;
 mod net;
 pub mod notify;
 pub mod os;

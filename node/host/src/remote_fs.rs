@@ -6,7 +6,7 @@ use std::{
     path::Path,
 };
 
-use crate::fs_snapshot::linux::mount_table;
+use crate::mount_table;
 
 /// The program behind a mount.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

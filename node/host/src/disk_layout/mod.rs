@@ -25,10 +25,7 @@ use std::{
 };
 
 use self::inventory::Inventory;
-use crate::{
-    fs_snapshot::linux::{mount_table, programs},
-    os,
-};
+use crate::{fs_snapshot::linux::programs, mount_table, os};
 
 /// Every backup of the root directory includes `/etc`, even one that stays on one file system.
 const SCRIPT: &str = "/etc/nuthatch/restore-system.sh";
@@ -79,7 +76,7 @@ pub fn record(sources: &[PathBuf]) -> Result<(), String> {
 /// Returns the script, or `None` in a container.
 fn describe(machine: &dyn Machine, sources: &[PathBuf]) -> io::Result<Option<String>> {
     boot::trigger_automounts(machine);
-    let mounts = mount_table::parse(&machine.read(Path::new("/proc/self/mountinfo"))?);
+    let mounts = mount_table::parse(&machine.read(Path::new(mount_table::MOUNTINFO))?);
     let mounts = mounts.ok_or_else(|| io::Error::other("the mount table has a line in an unknown format"))?;
     // A container shows the device of its host's file system, but has no node for it.
     let has_disk = |root: &mount_table::Mount| match root.file_system.as_str() {

@@ -19,7 +19,7 @@ use ::env::{Files, files::Directory};
 use rustix::fs::{Mode, OFlags};
 
 use super::{HostFiles, directory::HostDirectory, in_root};
-use crate::fs_snapshot::linux::mount_table::{self, Mount, MountTable};
+use crate::mount_table::{self, Mount, MountTable};
 
 /// Names the directory at which the host's root is mounted.
 const VARIABLE: &str = "NUTHATCH_HOST_ROOT";

@@ -13,16 +13,17 @@ use rustix::{
     io::Errno,
 };
 
-use super::{DIRECTORY_PREFIX, SNAPSHOT_MOUNT_SOURCE, stat};
+use super::{DIRECTORY_PREFIX, stat};
+use crate::mount_table::{MOUNTINFO, Mount};
 
 /// Whether `name` in a directory is on a file system of `nuthatch mount`. An empty name means the directory itself.
 pub fn contains(directory: BorrowedFd<'_>, name: &OsStr) -> bool {
     // File systems without a block device have major number 0.
     let Ok((0, minor)) = device_numbers(directory, name) else { return false };
-    let Ok(table) = OpenOptions::new().read(true).open("/proc/self/mountinfo") else { return false };
+    let Ok(table) = OpenOptions::new().read(true).open(MOUNTINFO) else { return false };
     let device = format!("0:{minor}");
     let mut lines = BufReader::new(table).split(b'\n').map_while(Result::ok);
-    lines.any(|line| is_snapshot_mount(&String::from_utf8_lossy(&line), &device))
+    lines.any(|line| is_snapshot_mount(&line, &device))
 }
 
 /// The major and minor number of an entry's file system.
@@ -56,11 +57,9 @@ pub fn holds_fs_snapshots(directory: BorrowedFd<'_>, name: &OsStr) -> bool {
         && stat::at(directory, name).is_ok_and(|found| found.uid == 0 && found.mode & 0o777 == 0o700)
 }
 
-/// Whether a line of `mountinfo` describes a `nuthatch mount` with this `MAJOR:MINOR`. A line is `ID PARENT DEVICE ROOT
-/// POINT OPTIONS [TAGS] - TYPE SOURCE OPTIONS`, and its paths have no blanks.
-fn is_snapshot_mount(line: &str, device: &str) -> bool {
-    let Some((mount, file_system)) = line.split_once(" - ") else { return false };
-    mount.split(' ').nth(2) == Some(device) && file_system.split(' ').take(2).eq(["fuse", SNAPSHOT_MOUNT_SOURCE])
+/// Whether a line of `mountinfo` describes a `nuthatch mount` with this `MAJOR:MINOR`.
+fn is_snapshot_mount(line: &[u8], device: &str) -> bool {
+    Mount::parse(line).is_some_and(|mount| mount.device == device && mount.is_snapshot_mount())
 }
 
 #[cfg(test)]
@@ -69,7 +68,8 @@ mod tests {
 
     #[test]
     fn other_fuse_mounts_are_not_snapshot_mounts() {
-        let line = |source: &str| format!("90 22 0:51 / /mnt/a\\040b ro,nosuid shared:7 - {source} ro,user_id=0");
+        let line =
+            |source: &str| format!("90 22 0:51 / /mnt/a\\040b ro,nosuid shared:7 - {source} ro,user_id=0").into_bytes();
         assert!(is_snapshot_mount(&line("fuse nuthatch"), "0:51"));
         assert!(!is_snapshot_mount(&line("fuse nuthatch"), "0:5"));
         assert!(!is_snapshot_mount(&line("fuse.sshfs nuthatch:/home"), "0:51"));

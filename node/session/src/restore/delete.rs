@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use actors_client::{Reader, RestoreRequest};
 use node_host::{
     human,
+    mount_table::{self, MOUNTINFO},
     text::{listed_path, safe, safe_path},
     text_file,
 };
-use protocol::path::{OsString, OsStringExt as _, Path, PathBuf, from_host, to_host};
+use protocol::path::{Path, PathBuf, from_host, to_host};
 use repo::{CancellationToken, Context, DeletionOutcome, DeletionPlan, Problems, Progress, RestoreJob, RestoreOutcome};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -25,7 +26,6 @@ use crate::{
     },
 };
 
-const MOUNT_TABLE: &str = "/proc/self/mountinfo";
 /// Enough for the kernel's default limit of 100,000 mounts.
 const MOUNT_TABLE_BYTES_MAX: u64 = 64 << 20;
 
@@ -171,36 +171,10 @@ fn mount_points(target: &Path) -> Result<BTreeSet<PathBuf>, CliError> {
     }
     // A target that does not exist has nothing to delete.
     let Ok(real) = to_host(target).canonicalize().map(|real| from_host(&real)) else { return Ok(BTreeSet::new()) };
-    let table = text_file::read_bytes(MOUNT_TABLE.as_ref(), MOUNT_TABLE_BYTES_MAX).map_err(|error| {
-        CliError::file("read", MOUNT_TABLE.as_ref(), &error)
+    let table = text_file::read_bytes(MOUNTINFO.as_ref(), MOUNT_TABLE_BYTES_MAX).map_err(|error| {
+        CliError::file("read", MOUNTINFO.as_ref(), &error)
             .hint("--delete needs the list of mounts to spare other file systems. Mount /proc, or restore without it.")
     })?;
-    Ok(parse_mounts(&table).filter_map(|point| Some(point.strip_prefix(&real).ok()?.to_owned())).collect())
-}
-
-/// Returns the mount points in `/proc/self/mountinfo`. Each is the fifth field of a line, in which the kernel writes
-/// blanks and backslashes as octal `\ooo`.
-fn parse_mounts(table: &[u8]) -> impl Iterator<Item = PathBuf> {
-    let fields = table.split(|byte| *byte == b'\n').filter_map(|line| line.split(|byte| *byte == b' ').nth(4));
-    fields.map(|field| {
-        let mut parts = field.split(|byte| *byte == b'\\');
-        let mut path = parts.next().unwrap_or_default().to_vec();
-        for part in parts {
-            let (code, rest) = part.split_at(part.len().min(3));
-            path.extend(str::from_utf8(code).ok().and_then(|code| u8::from_str_radix(code, 8).ok()));
-            path.extend(rest);
-        }
-        OsString::from_vec(path).into()
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn mount_points_are_unescaped() {
-        let table = b"22 1 8:1 / / rw - ext4 /dev/sda1 rw\n36 22 8:1 /srv /mnt/a\\040b\\134c rw - ext4 /dev/sda1 rw\n";
-        assert_eq!(parse_mounts(table).collect::<Vec<_>>(), ["/", "/mnt/a b\\c"].map(PathBuf::from));
-    }
+    let points = mount_table::mount_points(&table);
+    Ok(points.filter_map(|point| Some(point.strip_prefix(&real).ok()?.to_owned())).collect())
 }

@@ -30,10 +30,9 @@ use rustix::{
 };
 
 use super::{
-    Candidate, Job, READ_ONLY, failed, mount_table, programs::command, read_kernel_file, with_sources,
-    workspace::Workspace,
+    Candidate, Job, READ_ONLY, failed, programs::command, read_kernel_file, with_sources, workspace::Workspace,
 };
-use crate::files::DIRECTORY_PREFIX;
+use crate::{files::DIRECTORY_PREFIX, mount_table};
 
 /// The kernel's list of mounted Btrfs file systems, by UUID.
 const SYSFS: &str = "/sys/fs/btrfs";

@@ -15,7 +15,6 @@ mod btrfs;
 mod journal;
 mod local_storage;
 mod lvm;
-pub(crate) mod mount_table;
 pub(crate) mod programs;
 mod workspace;
 mod zfs;
@@ -34,11 +33,8 @@ use ::env::{
 };
 
 pub use self::journal::remove_all;
-use self::{
-    journal::Journal,
-    mount_table::{Mount, MountTable},
-    workspace::Workspace,
-};
+use self::{journal::Journal, workspace::Workspace};
+use crate::mount_table::{self, Mount, MountTable};
 
 /// The state of each mount point and subvolume.
 type Volumes = BTreeMap<PathBuf, Volume>;
@@ -115,7 +111,7 @@ fn failed(error: impl ToString) -> Volume {
 }
 
 /// Reads a file of `/proc` or `/sys`.
-fn read_kernel_file(path: impl AsRef<Path>) -> io::Result<Vec<u8>> {
+pub(crate) fn read_kernel_file(path: impl AsRef<Path>) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     OpenOptions::new().read(true).open(path)?.read_to_end(&mut bytes)?;
     Ok(bytes)

@@ -7,12 +7,8 @@ use std::{collections::BTreeMap, fs, io, path::Path};
 
 use ::env::fs_snapshot::{ONLY_MOUNT_POINTS, Volume, containing};
 
-use super::{
-    Candidate, Job,
-    mount_table::{Mount, MountTable},
-    programs::command,
-    workspace::Workspace,
-};
+use super::{Candidate, Job, programs::command, workspace::Workspace};
+use crate::mount_table::{Mount, MountTable};
 
 /// The directories that GRUB reads.
 const BOOT_DIRECTORIES: [&str; 3] = ["/boot", "/boot/grub", "/boot/grub2"];
@@ -120,7 +116,8 @@ pub fn remove(workspace: &Workspace, pool: &str) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::mount_table, *};
+    use super::*;
+    use crate::mount_table;
 
     /// The datasets that get no snapshot, given lines of `ROOT POINT TYPE SOURCE`.
     fn avoided(lines: &[&str], is_required: bool) -> Vec<String> {

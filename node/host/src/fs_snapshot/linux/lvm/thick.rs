@@ -7,11 +7,8 @@ use std::path::Path;
 
 use ::env::{Disk, fs_snapshot::Volume};
 
-use super::{
-    super::{local_storage, mount_table::Mount},
-    LogicalVolume,
-};
-use crate::client_cache;
+use super::{super::local_storage, LogicalVolume};
+use crate::{client_cache, mount_table::Mount};
 
 /// A snapshot gets its origin's size divided by this, but at least `BYTES_WANTED`, if the group has it.
 const DIVISOR: u64 = 5;
