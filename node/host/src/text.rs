@@ -148,16 +148,13 @@ fn windows_word(text: &str) -> Cow<'_, str> {
     Cow::Owned(format!("{quoted}{}\"", "\\".repeat(backslashes)))
 }
 
+/// Quotes for a POSIX shell, unless the text has control characters, which would reach the terminal.
 fn unix_word(text: &str) -> Cow<'_, str> {
-    let plain = |char: char| char.is_ascii_alphanumeric() || "_-./:@%+=,".contains(char);
-    if !text.is_empty() && text.chars().all(plain) {
-        return Cow::Borrowed(text);
-    }
     if text.chars().any(acts) {
         // bash, zsh and ksh understand `$'...'`, and its escapes keep control characters from reaching the terminal.
         return Cow::Owned(format!("$'{}'", safe(&text.replace('\\', "\\\\").replace('\'', "\\'"))));
     }
-    Cow::Owned(format!("'{}'", text.replace('\'', r"'\''")))
+    Cow::Owned(control::advice::word(text))
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     human,
-    text::{safe, safe_path, word},
+    text::{safe, safe_path},
 };
 
 /// The parts that are the same for every machine.
@@ -22,9 +22,9 @@ const COMMON: [&str; 2] = [include_str!("tables.sh"), include_str!("common.sh")]
 /// The mount options that decide where files are stored, how much space they take, or which owner and mode they get.
 const KEPT_OPTIONS: [&str; 7] = ["compress", "compress-force", "dmask", "fmask", "gid", "subvol", "uid"];
 
-/// A text as one word for a POSIX shell.
+/// Escapes the control characters of a text, and makes it one word of the script.
 pub fn quote(text: &str) -> String {
-    word(&safe(text)).into_owned()
+    control::advice::word(&safe(text))
 }
 
 /// Returns the text of the whole script for this machine. It writes no file.
