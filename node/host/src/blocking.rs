@@ -1,7 +1,7 @@
 //! A bounded pool of threads.
 //!
-//! Invariant: there are never more threads than the pool was made for, and a job that was accepted runs, in the order of arrival. The queue
-//! is bounded by its producers: each waits for its job, or works on credit.
+//! Invariant: there are never more threads than the pool was made for, and a task that was accepted runs, in the order
+//! of arrival. The queue is bounded by its producers: each waits for its task, or works on credit.
 
 use std::{
     collections::VecDeque,
@@ -14,13 +14,13 @@ use std::{
 
 use ::env::{Blocking, blocking::Job};
 
-/// Enough that jobs blocked on disk leave threads for computation, and few enough to avoid thrashing.
+/// Enough that tasks blocked on disk leave threads for computation, and few enough to avoid thrashing.
 const THREADS_PER_CORE: usize = 4;
 /// Enough for one walk, even if the calls of an earlier one still hang on a dead mount.
 const PREFETCH_THREADS_MAX: usize = 64;
 
-/// Threads that run jobs. They are started as they are needed, and end when the
-/// pool is dropped and its jobs are done.
+/// Threads that run tasks. They are started as they are needed, and end when the
+/// pool is dropped and its tasks are done.
 #[derive(Debug)]
 pub struct ThreadPool {
     shared: Arc<Shared>,
@@ -57,7 +57,7 @@ impl ThreadPool {
         Self::of(cores() * THREADS_PER_CORE)
     }
 
-    /// Creates a pool of at most `threads_max` threads, for jobs that may hang for long and hardly compute.
+    /// Creates a pool of at most `threads_max` threads, for tasks that may hang for long and hardly compute.
     pub fn of(threads_max: usize) -> io::Result<Self> {
         let pool =
             Self { shared: Shared::new(threads_max), prefetch: Shared::new(PREFETCH_THREADS_MAX), cores: cores() };
@@ -79,12 +79,12 @@ impl Shared {
     fn start(self: &Arc<Self>, job: Job) {
         let mut state = self.lock();
         state.jobs.push_back(job);
-        // A woken thread counts as idle until it runs, so the idle threads are compared with all waiting jobs.
+        // A woken thread counts as idle until it runs, so the idle threads are compared with all waiting tasks.
         let grow = state.jobs.len() > state.idle && state.threads < self.threads_max;
         state.threads += usize::from(grow);
         drop(state);
         if grow && let Err(error) = self.grow() {
-            // An existing thread will run the job later.
+            // An existing thread will run the task later.
             tracing::warn!(%error, "cannot start another thread");
             self.lock().threads -= 1;
         }
@@ -108,7 +108,7 @@ impl Shared {
         loop {
             if let Some(job) = state.jobs.pop_front() {
                 drop(state);
-                // The job's caller detects the panic itself. Keep the thread alive.
+                // The task's caller detects the panic itself. Keep the thread alive.
                 let _ = panic::catch_unwind(panic::AssertUnwindSafe(job));
                 state = self.lock();
             } else if state.closed {

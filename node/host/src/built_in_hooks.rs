@@ -56,7 +56,7 @@ impl BuiltInHook {
     }
 }
 
-/// Whether `program` is the unedited stub of a hook that makes dumps. Such a hook pauses nothing and keeps the previous
+/// Whether `program` is the unedited stub of a hook that makes dumps. Such a hook stops nothing and keeps the previous
 /// dump if it fails, so the backup can go on. Nothing is known about a user's script, even if it calls that hook.
 pub(crate) fn is_dump_stub(name: &str, program: &Path) -> bool {
     let Some(hook) = BuiltInHook::named(name).filter(|hook| hook.name.starts_with("dump-")) else { return false };

@@ -190,7 +190,7 @@ impl Disk for DataDir {
     }
 }
 
-/// Reads a JSON file that a job can do without. If it is damaged or unreadable, warns of the `consequence`.
+/// Reads a JSON file that the caller can do without. If it is damaged or unreadable, warns of the `consequence`.
 pub fn read_json_or_warn<T: serde::de::DeserializeOwned>(disk: &dyn Disk, name: &str, consequence: &str) -> Option<T> {
     let fault = match disk.read(name).map(|bytes| serde_json::from_slice(&bytes)) {
         Ok(Ok(value)) => return Some(value),

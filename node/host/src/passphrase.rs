@@ -107,7 +107,10 @@ impl Kdf {
             bytes.push(number.try_into().map_err(|_| damaged())?);
         }
         bytes.extend(HEXLOWER.decode(self.salt.as_bytes()).map_err(|_| damaged())?);
-        bytes.try_into().ok().filter(|_| self.name == "argon2id").ok_or_else(damaged)
+        if self.name != "argon2id" {
+            return Err(damaged());
+        }
+        bytes.try_into().map_err(|_| damaged())
     }
 
     /// Parses the binary form that `to_bytes` writes.

@@ -131,11 +131,13 @@ impl Secrets {
         let (kdf, sealed): (Kdf, Blob) = codec::decode("sealed file", body).map_err(|_| damaged())?;
         let open = |key: &Key| siv::open("sealed file", &key.1, name.as_bytes(), &sealed.0).ok();
         let mut known = self.known();
-        let found = known.keys.iter().filter(|key| key.0 == kdf).find_map(|key| Some((key.clone(), open(key)?)));
-        if let Some(found) = found {
-            return Ok(found);
+        for key in known.keys.iter().filter(|(cached_kdf, _)| *cached_kdf == kdf) {
+            if let Some(opened) = open(key) {
+                return Ok((key.clone(), opened));
+            }
         }
         let now = known.passphrase(&self.directory)?;
+        // An interrupted change of the passphrase has left some files under the new one.
         let passphrases = [Some(now), known.next.clone()];
         for spelling in passphrases.iter().flatten().flat_map(Passphrase::spellings) {
             let key = (kdf.clone(), kdf.derive(spelling).map_err(io::Error::other)?);

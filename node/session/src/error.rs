@@ -269,8 +269,10 @@ fn hint_of(code: ErrorCode) -> Option<String> {
 /// Completes the advice to a machine that is locked out. A revoked one is not told whether the revocation is
 /// permanent, and the kit of a replaced one is of no use after a recovery by token.
 fn lockout_hint(code: ErrorCode, message: &str) -> Option<String> {
-    let lockout = sentences::lockout(message).filter(|_| code == ErrorCode::Denied)?;
-    Some(match lockout {
+    if code != ErrorCode::Denied {
+        return None;
+    }
+    Some(match sentences::lockout(message)? {
         Lockout::Revoked => format!(
             "If only its keys were revoked, run {} here instead, which keeps its snapshots.",
             Cure::RecoverWithNewKit

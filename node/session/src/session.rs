@@ -122,7 +122,7 @@ impl DataArgs {
         }
     }
 
-    /// Opens the operator's directory. The connection is made at the first request.
+    /// Opens the client in the data directory. It fails for a user who can only ask the machine's agent.
     #[env::boxed]
     pub async fn open(&self) -> Result<ClientSession, CliError> {
         if self.agent().is_some() {

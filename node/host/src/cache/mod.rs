@@ -179,8 +179,12 @@ impl PageCache {
     /// Waits until what was inserted is on disk, and takes no more.
     #[env::boxed]
     pub async fn close(&self) {
-        let used = self.nodes.as_ref().filter(|nodes| nodes.cache.get().is_some());
-        if let Some(Err(error)) = used.and_then(|nodes| nodes.open()).map(|mut nodes| nodes.flush()) {
+        // `open` would create a cache of tree nodes that nothing has used.
+        if let Some(lazy_nodes) = &self.nodes
+            && lazy_nodes.cache.get().is_some()
+            && let Some(mut nodes) = lazy_nodes.open()
+            && let Err(error) = nodes.flush()
+        {
             tracing::debug!(%error, "some tree nodes were not cached");
         }
         if let Err(error) = self.pages.close().await {

@@ -11,6 +11,10 @@ use ::env::cache::TemporaryFile;
 
 use crate::os;
 
+/// The `statfs` type of tmpfs.
+#[cfg(target_os = "linux")]
+const TMPFS_MAGIC: rustix::fs::FsWord = 0x0102_1994;
+
 /// A file that several threads use at positions of their own.
 #[derive(Debug)]
 pub struct SharedFile(Mutex<File>);
@@ -73,8 +77,8 @@ impl TemporaryFile for UnnamedFile {
     fn free_space(&self) -> io::Result<u64> {
         let free = os::space(&self.directory)?.free;
         #[cfg(target_os = "linux")]
-        if rustix::fs::statfs(&self.directory)?.f_type == 0x0102_1994 {
-            // This is a tmpfs, whose size says nothing about the memory that this process may use.
+        if rustix::fs::statfs(&self.directory)?.f_type == TMPFS_MAGIC {
+            // The size of a tmpfs says nothing about the memory that this process may use.
             let len = self.file.at(0)?.metadata()?.len();
             return Ok(free.min((crate::host::memory::available() / 4).saturating_sub(len)));
         }

@@ -33,7 +33,7 @@ impl Boot {
         let is_fat = |point: &&str| {
             mounts.iter().any(|(mount, _)| mount.point == Path::new(point) && mount.file_system == "vfat")
         };
-        let partition = EFI_PARTITIONS.into_iter().find(is_fat).filter(|_| is_uefi);
+        let partition = if is_uefi { EFI_PARTITIONS.into_iter().find(is_fat) } else { None };
         let on_disks = |program: &str| -> Vec<String> {
             disks.iter().map(|disk| format!("install_boot_code {program} {disk}")).collect()
         };

@@ -58,7 +58,7 @@ pub fn list(machine: &dyn Machine) -> io::Result<Vec<Device>> {
     for line in output.lines() {
         let [path, kernel_path, parent, number, kind, bytes, sector_bytes, format, uuid, label] =
             fields("lsblk", line, ' ')?.map(unescape);
-        let parents = Vec::from_iter(Some(parent).filter(|parent| !parent.is_empty()));
+        let parents = if parent.is_empty() { Vec::new() } else { vec![parent] };
         // A device has one line for each way that leads to it.
         if let Some(known) = devices.iter_mut().find(|known| known.kernel_path == kernel_path) {
             let new: Vec<String> = parents.into_iter().filter(|parent| !known.parents.contains(parent)).collect();

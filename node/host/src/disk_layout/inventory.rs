@@ -43,7 +43,8 @@ impl Inventory {
         oldest_first.sort_by_key(|mount| (mount.point != Path::new("/"), mount.id));
         for mount in oldest_first {
             let is_whole = Path::new("/").join(&mount.root) == Path::new(subvolume(mount).unwrap_or("/"));
-            if let Some(device) = self.device_of(mount).filter(|_| is_whole)
+            if let Some(device) = self.device_of(mount)
+                && is_whole
                 && seen.insert((&device.path, &mount.root))
             {
                 mounts.push((mount, device));
@@ -71,8 +72,8 @@ impl Inventory {
         // An image file is backed up as a file, and a RAM disk is made anew at each boot.
         let is_real = |disk: &&Device| disk.kind == "disk" && !disk.path.starts_with("/dev/zram");
         let belongs = |(mount, device): &(&Mount, &Device)| {
-            let is_wanted = is_backed_up(&mount.point, sources);
-            mount.point == Path::new("/") || is_wanted && self.disks_below(device).iter().all(is_real)
+            let is_root = mount.point == Path::new("/");
+            is_root || is_backed_up(&mount.point, sources) && self.disks_below(device).iter().all(is_real)
         };
         self.mounts().into_iter().filter(belongs).collect()
     }

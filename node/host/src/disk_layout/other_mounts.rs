@@ -41,7 +41,10 @@ impl OtherMounts {
             let holds_own = own.iter().any(|own| own.point.starts_with(&mount.point));
             // The script could only spell another name, which may belong to somebody else.
             let is_printable = mount.point.to_str() == Some(safe_path(&mount.point).as_str());
-            if !has_no_files && !is_of_system && !holds_own && is_printable && is_backed_up(&mount.point, sources) {
+            if has_no_files || is_of_system || holds_own || !is_printable {
+                continue;
+            }
+            if is_backed_up(&mount.point, sources) {
                 others.add(machine, mount, bind_source(mount, own), sources);
             }
         }

@@ -192,6 +192,7 @@ impl<'a> Steps<'a> {
         self.run("pvcreate", format!("--yes --norestorefile --uuid {} {new}", quote(&old.uuid)));
         self.physical_volumes.insert(&old.uuid, new.into());
         let Some((name, group)) = inventory.group_of(old) else { return Ok(()) };
+        // The group is created together with its last member.
         let members = group.members.iter().map(|uuid| self.physical_volumes.get(uuid.as_str()).cloned());
         let Some(members) = members.collect::<Option<Vec<String>>>() else { return Ok(()) };
         self.run(

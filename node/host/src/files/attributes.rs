@@ -76,6 +76,7 @@ impl Inode<'_> {
         let has_mode = wanted.kind != Kind::Symlink;
         let mode_result = if has_mode { self.chmod(stat::mode_of(mode)) } else { Ok(()) };
 
+        // Errors are returned only now, so that one failure does not keep the other attributes from being set.
         self.ignore_refusal(times_result)?;
         self.ignore_refusal(owner_result)?;
         self.ignore_refusal(mode_result)?;

@@ -86,7 +86,8 @@ impl Descriptors {
                 return;
             }
             let Some(oldest) = open.pop_front() else { return };
-            if oldest.upgrade().is_some_and(|directory| !directory.close()) {
+            let stays_open = oldest.upgrade().is_some_and(|directory| !directory.close());
+            if stays_open {
                 open.push_back(oldest);
             }
         }

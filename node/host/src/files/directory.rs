@@ -67,7 +67,7 @@ struct Identity {
 impl Identity {
     fn of(fd: BorrowedFd<'_>) -> io::Result<Self> {
         let Metadata { device, inode, uid: owner, birth, .. } = stat::of(fd)?;
-        let born = birth.filter(|_| system::has_stable_birth_time(fd));
+        let born = if birth.is_some() && system::has_stable_birth_time(fd) { birth } else { None };
         Ok(Self { device, inode, owner, born })
     }
 }
@@ -294,10 +294,11 @@ impl Directory for HostDirectory {
             .map_err(|error| limitations::of_name(at.fd(), name, error))?;
         let made = self.open(&at, name)?;
         // Another user may have swapped in a directory between `mkdirat` and the opening.
-        if creation_check::is_shared(&at)?
-            && !(made.names()?.is_empty() && creation_check::is_ours(&at, &made.metadata()?))
-        {
-            return Err(creation_check::replaced());
+        if creation_check::is_shared(&at)? {
+            let looks_new = made.names()?.is_empty() && creation_check::is_ours(&at, &made.metadata()?);
+            if !looks_new {
+                return Err(creation_check::replaced());
+            }
         }
         #[cfg(target_os = "macos")]
         system::mark_unfinished(made.0.descriptor()?.fd(), UNFINISHED_DIRECTORY_MODE);

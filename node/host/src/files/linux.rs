@@ -214,12 +214,13 @@ pub fn set_flags(fd: impl AsFd, which: u32, wanted: u32) -> rustix::io::Result<(
         done => return done,
     }
     // The file system may support only some, so try each.
-    let each = (0..u32::BITS).map(|bit| 1 << bit).filter(|flag| wanted & which & flag != 0);
-    let set = each.fold(unmasked_flags, |set, flag| {
-        let more = IFlags::from_bits_retain(set | flag);
-        if rustix::fs::ioctl_setflags(&fd, more).is_ok() { set | flag } else { set }
-    });
-    rustix::fs::ioctl_setflags(fd, IFlags::from_bits_retain(set)).or(Ok(()))
+    let mut accepted_flags = unmasked_flags;
+    for flag in (0..u32::BITS).map(|bit| 1 << bit).filter(|flag| wanted & which & flag != 0) {
+        if rustix::fs::ioctl_setflags(&fd, IFlags::from_bits_retain(accepted_flags | flag)).is_ok() {
+            accepted_flags |= flag;
+        }
+    }
+    rustix::fs::ioctl_setflags(fd, IFlags::from_bits_retain(accepted_flags)).or(Ok(()))
 }
 
 /// Sets the immutable and append-only flags, and fails if they do not take effect.

@@ -25,10 +25,14 @@ const DATABASE_SUFFIXES: [&str; 6] = ["-wal", "-journal", ".ibd", ".MYD", ".MYI"
 /// only keep the backup from reporting that.
 fn is_database_part(directory: BorrowedFd<'_>, name: Name<'_>, file: &OwnedFd) -> bool {
     let name = name.as_os().to_string_lossy();
-    let mut header = [0_u8; 16];
-    DATABASE_SUFFIXES.iter().any(|suffix| name.ends_with(suffix))
-        || ["PG_VERSION", "../PG_VERSION", "ibdata1"].iter().any(|marker| stat::at(directory, marker.as_ref()).is_ok())
-        || rustix::io::pread(file, &mut header[..], 0).is_ok() && header == *SQLITE_HEADER
+    let has_database_suffix = DATABASE_SUFFIXES.iter().any(|suffix| name.ends_with(suffix));
+    let exists = |marker: &&str| stat::at(directory, marker.as_ref()).is_ok();
+    let is_in_database_directory = || ["PG_VERSION", "../PG_VERSION", "ibdata1"].iter().any(exists);
+    let is_sqlite = || {
+        let mut header = [0_u8; 16];
+        rustix::io::pread(file, &mut header[..], 0).is_ok() && header == *SQLITE_HEADER
+    };
+    has_database_suffix || is_in_database_directory() || is_sqlite()
 }
 
 /// The content of a copy, with the attributes of its original.

@@ -1,4 +1,4 @@
-//! Keeps a machine on mains power from sleeping for idleness while a job runs.
+//! Keeps a machine on mains power from sleeping for idleness while an operation runs.
 //!
 //! Invariant: the inhibitor ends with this process, however that ends. It never prevents a sleep that a person asks for.
 
@@ -6,14 +6,14 @@ use std::{convert::Infallible, time::Duration};
 
 use ::env::Clock;
 
-/// A shorter job needs no inhibitor.
+/// A shorter operation needs no inhibitor.
 const FIRST_CHECK_AFTER: Duration = Duration::from_secs(10);
 /// The interval at which the power supply is checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
-/// A job that is waiting at this many checks in a row lets the machine sleep, because the wait may last for days.
+/// An operation that is waiting at this many checks in a row lets the machine sleep, because it may wait for days.
 const WAITING_CHECKS_MAX: u32 = 10;
 
-/// Holds an inhibitor whenever `may_inhibit` allows it and the job is working.
+/// Holds an inhibitor whenever `may_inhibit` allows it and the operation is working.
 pub async fn keep<I, M: Future<Output = bool>>(
     clock: &dyn Clock,
     may_inhibit: impl Fn() -> M,

@@ -120,7 +120,9 @@ impl ThisProgram {
     /// nothing.
     #[env::boxed]
     pub async fn finish_installing(&self) {
-        if package::find(&self.path).await.is_ok_and(|found| found.is_some_and(|it| !it.is_configured)) {
+        if let Ok(Some(package)) = package::find(&self.path).await
+            && !package.is_configured
+        {
             package::configure();
         }
     }

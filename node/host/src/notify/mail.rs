@@ -61,7 +61,10 @@ impl<'a> Server<'a> {
             )
         };
         let uri: hyper::Uri = address.parse().map_err(|_| wrong())?;
-        let host = uri.host().filter(|_| !address.contains('@')).ok_or_else(wrong)?.trim_matches(['[', ']']);
+        if address.contains('@') {
+            return Err(wrong());
+        }
+        let host = uri.host().ok_or_else(wrong)?.trim_matches(['[', ']']);
         let is_here = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
         let (encryption, port) = match uri.scheme_str() {
             Some("smtps") => (Encryption::Tls, smtp::SUBMISSIONS_PORT),
@@ -208,9 +211,11 @@ pub fn compose(from: &str, to: &[String], notice: &Notice, extent: Extent, now: 
     for recipient in to {
         mail = mail.to(mailbox(recipient)?);
     }
-    let mail = match notice.report.as_ref().filter(|_| extent == Extent::Whole) {
-        Some(report) => mail.multipart(MultiPart::alternative_plain_html(report.text.clone(), report.html.clone())),
-        None => mail.header(ContentType::TEXT_PLAIN).body(message::text(notice)),
+    let mail = match &notice.report {
+        Some(report) if extent == Extent::Whole => {
+            mail.multipart(MultiPart::alternative_plain_html(report.text.clone(), report.html.clone()))
+        }
+        _ => mail.header(ContentType::TEXT_PLAIN).body(message::text(notice)),
     };
     mail.map_err(|error| error.to_string())
 }

@@ -9,8 +9,10 @@ use crate::text::safe;
 pub fn headline(alert: &Alert) -> String {
     let kind = &alert.condition.issue.kind;
     // A repair is about `STORAGE/LOCATION`, and the location's name is unique by itself.
-    let location = alert.condition.about.split_once('/').filter(|_| *kind == IssueKind::Repaired);
-    let about = location.map_or(alert.condition.about.as_str(), |(_, name)| name);
+    let about = match alert.condition.about.split_once('/') {
+        Some((_, location)) if *kind == IssueKind::Repaired => location,
+        _ => alert.condition.about.as_str(),
+    };
     let sentence = safe(&title(kind, about)).to_string();
     if alert.over.is_some() { format!("Resolved: {sentence}") } else { sentence }
 }

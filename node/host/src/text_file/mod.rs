@@ -72,8 +72,10 @@ fn utf8(bytes: &[u8]) -> io::Result<Zeroizing<String>> {
 fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> io::Result<Zeroizing<String>> {
     let (pairs, rest) = bytes.as_chunks::<2>();
     let text: Result<String, _> = char::decode_utf16(pairs.iter().copied().map(unit)).collect();
-    let text = text.ok().map(Zeroizing::new).filter(|_| rest.is_empty());
-    text.ok_or_else(|| invalid("it begins like UTF-16 but is not valid UTF-16: save it as UTF-8"))
+    match text.map(Zeroizing::new) {
+        Ok(text) if rest.is_empty() => Ok(text),
+        _ => Err(invalid("it begins like UTF-16 but is not valid UTF-16: save it as UTF-8")),
+    }
 }
 
 fn invalid(message: impl Into<String>) -> io::Error {

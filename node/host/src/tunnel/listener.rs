@@ -36,7 +36,7 @@ use super::{
 
 /// The time for the first byte, and then for the rest of the HTTP request.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The pause after `accept` fails for lack of resources.
+/// The delay after `accept` fails for lack of resources.
 const PAUSE: Duration = Duration::from_millis(100);
 /// The first byte of a TLS connection. No HTTP request begins with it.
 const TLS_HANDSHAKE: u8 = 0x16;

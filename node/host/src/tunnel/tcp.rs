@@ -71,6 +71,7 @@ pub async fn connect_with(proxy: Proxy, authority: &str) -> Result<Connected, Tu
     let stream = match tokio::time::timeout(PROXY_HEAD_START, &mut to_proxy).await {
         Ok(Ok(stream)) => stream,
         Ok(Err(reason)) => return directly.await.map_err(|direct| neither(reason, direct)),
+        // The proxy has had its head start, so a direct connection now races it.
         Err(_) => match select(to_proxy, pin!(directly)).await {
             Either::Left((Ok(stream), _)) => stream,
             Either::Left((Err(reason), directly)) => return directly.await.map_err(|direct| neither(reason, direct)),

@@ -106,7 +106,8 @@ impl Acl {
             descriptor.get(offset as usize..)
         };
         // The descriptor has the offset of the owner at byte 4, and that of the DACL at byte 16.
-        let list = part(16).filter(|_| control.is_some_and(|control| control & DACL_PRESENT != 0));
+        let has_dacl = control.is_some_and(|control| control & DACL_PRESENT != 0);
+        let list = if has_dacl { part(16) } else { None };
         let unrestricted = || vec![Grant { to: Sid::everyone(), rights: u32::MAX, is_inherit_only: false }];
         Self {
             owner: part(4).and_then(Sid::parse).unwrap_or_else(Sid::everyone),

@@ -172,9 +172,12 @@ impl Storages for S3Storages {
         let mut connection = StorageConnection::new(location, self.clock.clone(), connection::CLIENT_POOL_MAX)?;
         connection.is_roaming = true;
         let store = S3TicketedStore(Arc::new(connection));
-        match storage.public_address().filter(|_| store.0.location.tls) {
-            Some(public) => Ok(Arc::new(roaming::RoamingStore::new(store, public, self.clock.clone()))),
-            None => Ok(Arc::new(store)),
+        match storage.public_address() {
+            // Only a certificate shows that both addresses lead to the same server.
+            Some(public) if store.0.location.tls => {
+                Ok(Arc::new(roaming::RoamingStore::new(store, public, self.clock.clone())))
+            }
+            _ => Ok(Arc::new(store)),
         }
     }
 

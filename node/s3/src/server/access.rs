@@ -67,7 +67,8 @@ impl Access {
     /// Returns a certificate for these names and for loopback. It makes a new one only if the names have changed.
     pub fn certificate(&self, names: &[String]) -> io::Result<TlsFiles> {
         let heading = format!("# For {}\n", names.join(" "));
-        if !self.read(SERVER)?.is_some_and(|text| text.starts_with(&heading)) || self.read(CA)?.is_none() {
+        let has_same_names = self.read(SERVER)?.is_some_and(|text| text.starts_with(&heading));
+        if !has_same_names || self.read(CA)?.is_none() {
             let pem = self.issue(names)?;
             DataDir::open(&self.0)?.replace(SERVER, Zeroizing::new(heading + &pem).as_bytes())?;
         }

@@ -86,12 +86,10 @@ fn signed_headers(parts: &Parts) -> S3Result<&str> {
         }
         (Some(authorization), None) => {
             let signed = authorization.split_once("SignedHeaders=").and_then(|(_, rest)| rest.split(',').next());
+            let is_v4_for_s3 =
+                authorization.starts_with("AWS4-HMAC-SHA256 ") && authorization.contains("/s3/aws4_request");
             match signed {
-                Some(signed)
-                    if authorization.starts_with("AWS4-HMAC-SHA256 ") && authorization.contains("/s3/aws4_request") =>
-                {
-                    Ok(signed.trim())
-                }
+                Some(signed) if is_v4_for_s3 => Ok(signed.trim()),
                 _ => denied("requests must be signed with AWS4-HMAC-SHA256 for the service s3"),
             }
         }
@@ -112,8 +110,8 @@ fn check_upload(headers: &HeaderMap) -> S3Result<()> {
         return Err(s3_error!(AccessDenied, "an upload must sign the SHA-256 of its body"));
     }
     let signed = hash.and_then(|hash| data_encoding::HEXLOWER_PERMISSIVE.decode(hash.as_bytes()).ok());
-    if only(headers, CHECKSUM)?.is_some_and(|checksum| data_encoding::BASE64.decode(checksum.as_bytes()).ok() != signed)
-    {
+    let checksum = only(headers, CHECKSUM)?;
+    if checksum.is_some_and(|checksum| data_encoding::BASE64.decode(checksum.as_bytes()).ok() != signed) {
         return Err(s3_error!(BadDigest, "the checksum is not the SHA-256 that was signed"));
     }
     if headers.contains_key("transfer-encoding") || headers.contains_key("content-encoding") {

@@ -241,7 +241,7 @@ impl S3 for Handlers {
         };
         let max_keys = i32::try_from(query.max).ok();
         let page = self.with(&input.bucket, move |directory, bucket| directory.list(bucket, &query)).await?;
-        let next = page.objects.last().filter(|_| page.more).map(|(key, _)| key.clone());
+        let next = if page.more { page.objects.last().map(|(key, _)| key.clone()) } else { None };
         let contents: Vec<Object> = page.objects.into_iter().map(listed).collect();
         Ok(S3Response::new(ListObjectsV2Output {
             name: Some(input.bucket),

@@ -38,7 +38,7 @@ const IDLE: Duration = Duration::from_secs(120);
 const LINGER: Duration = Duration::from_secs(5);
 /// The TLS handshake timeout.
 const HANDSHAKE: Duration = Duration::from_secs(10);
-/// The pause after `accept` fails for lack of resources.
+/// The delay after `accept` fails for lack of resources.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// Owns the listening socket.
@@ -49,7 +49,7 @@ pub struct Listener {
     pub tls: Option<TlsAcceptor>,
     /// The request handlers.
     pub service: S3Service,
-    /// For pauses.
+    /// For delays.
     pub clock: Arc<dyn Clock>,
     /// Becomes true when the storage is to stop.
     pub stopping: watch::Receiver<bool>,

@@ -46,7 +46,7 @@ use self::{directory::Directory, listener::Listener, trash::Trash};
 
 /// The time that running requests get to finish at shutdown.
 const GRACE: Duration = Duration::from_secs(5);
-/// The attempts to open a locked directory, and the pause between them.
+/// The attempts to open a locked directory, and the delay between them.
 const OPEN_TRIES: usize = 10;
 const OPEN_PAUSE: Duration = Duration::from_millis(100);
 
@@ -69,7 +69,7 @@ pub struct StorageSettings {
 pub struct StorageArguments {
     /// The storage's settings.
     pub settings: StorageSettings,
-    /// For pauses, and for the age of the trash.
+    /// For delays, and for the age of the trash.
     pub clock: Arc<dyn Clock>,
 }
 

@@ -33,7 +33,8 @@ pub async fn finish(client: &mut Client, uses_recovery_key: bool, output: Output
     if client.profile().present().has_new_kit() && !has_kit {
         let (names, note) = old_kit_locations(client, custody.escrow.is_some()).await;
         old_kit_only = names;
-        if !uses_recovery_key || custody.escrow.is_none() {
+        let is_recovery_key_enough = uses_recovery_key && custody.escrow.is_some();
+        if !is_recovery_key_enough {
             if let Some(note) = note {
                 output.note(&note);
             }

@@ -18,8 +18,8 @@ pub fn among<'a>(clients: &'a [ClientStatus], wanted: &str) -> Result<&'a Client
     // A name that was reused after a revocation refers to the current machine.
     let is_named = |client: &ClientStatus| client.enrollment.name == wanted;
     let has_current_match = clients.iter().any(|client| is_named(client) && !client.is_ended());
-    let candidates: Vec<_> =
-        clients.iter().filter(|client| !(has_current_match && is_named(client) && client.is_ended())).collect();
+    let is_superseded = |client: &ClientStatus| has_current_match && is_named(client) && client.is_ended();
+    let candidates: Vec<_> = clients.iter().filter(|client| !is_superseded(client)).collect();
     choose::choose(&candidates, wanted, "client", LIST, |it| &it.enrollment.name, |it| it.enrollment.client.to_string())
         .copied()
 }

@@ -26,7 +26,8 @@ impl OperatorSession {
     /// Fails for anyone but an admin. Orchestrators omit secret records for others, which would look like their absence.
     #[env::boxed]
     pub async fn require_admin(&self, purpose: &str) -> Result<(), CliError> {
-        if self.operator.keyset().await?.1.admins.iter().any(|admin| admin.key == self.operator.key()) {
+        let (_, keyset) = self.operator.keyset().await?;
+        if keyset.admins.iter().any(|admin| admin.key == self.operator.key()) {
             Ok(())
         } else {
             Err(CliError::denied(format!("only admins can {purpose}")))

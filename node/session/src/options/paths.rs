@@ -19,8 +19,10 @@ pub fn parser() -> impl TypedValueParser<Value = StoredPathBuf> {
 
 /// On Windows, replaces the `~` at the start of a path, or of the path in `SNAPSHOT:PATH`.
 pub fn with_home(arg: OsString) -> OsString {
-    let home = os::home_dir().filter(|_| cfg!(windows));
-    let expanded = home.and_then(|home| windows_shells::with_home(arg.to_str()?, home.to_str()?));
+    if !cfg!(windows) {
+        return arg;
+    }
+    let expanded = os::home_dir().and_then(|home| windows_shells::with_home(arg.to_str()?, home.to_str()?));
     expanded.map_or(arg, OsString::from)
 }
 
@@ -55,8 +57,10 @@ pub fn local(typed: &Path) -> Result<StoredPathBuf, CliError> {
 
 /// Like [`local`], in the form that the operating system takes.
 pub fn on_host(typed: &Path) -> Result<PathBuf, CliError> {
-    let typed =
-        typed.to_str().filter(|_| cfg!(windows)).map_or(typed, |text| Path::new(windows_shells::unquoted(text)));
+    let typed = match typed.to_str() {
+        Some(text) if cfg!(windows) => Path::new(windows_shells::unquoted(text)),
+        _ => typed,
+    };
     let stored = from_typed(typed.as_os_str());
     let text = typed.to_string_lossy();
     let refuse = |reason: &str| CliError::usage(format!("{} {reason}", safe_path(typed)));

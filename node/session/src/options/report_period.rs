@@ -20,9 +20,14 @@ pub fn resolve(
         let period = Period::parse(text).map_err(|why| CliError::usage(format!("invalid time {text:?}: {why}")))?;
         period.bounds(now, zone).ok_or_else(|| CliError::usage(format!("the time {text:?} is out of range")))
     };
-    let until = until.map(bounds).transpose()?.map_or(now, |(_, last)| UnixMillis(last.0 + 1).min(now));
-    let default_from = UnixMillis(until.0.saturating_sub(DEFAULT_MS));
-    let from = since.map(bounds).transpose()?.map_or(default_from, |(first, _)| first);
+    let until = match until.map(bounds).transpose()? {
+        Some((_, last)) => UnixMillis(last.0 + 1).min(now),
+        None => now,
+    };
+    let from = match since.map(bounds).transpose()? {
+        Some((first, _)) => first,
+        None => UnixMillis(until.0.saturating_sub(DEFAULT_MS)),
+    };
     if from >= until {
         return Err(CliError::usage(format!("the period is empty: it would start at {from} and end at {until}"))
             .hint("Give a start that is in the past, and before the end."));

@@ -151,6 +151,7 @@ impl ReadArgs {
 
     async fn open_client(&self, purpose: Purpose) -> Result<Source, CliError> {
         let path = self.data.path()?;
+        // For a missing directory, `ClientSession::open` has the right error: the machine is not enrolled.
         let mut session = if purpose != Purpose::Serve || !path.is_dir() {
             ClientSession::open(&path).await?
         } else {

@@ -155,10 +155,11 @@ async fn open_with_kit(
     output: Output,
 ) -> Result<StorageReader, RepoError> {
     let mut failed = None;
-    for (kit, remaining) in kits.iter().zip((0..kits.len()).rev()) {
+    for (index, kit) in kits.iter().enumerate() {
         match StorageReader::of_rings(env, storage, credential, kit).await {
             Ok(reader) => {
-                if remaining > 0 {
+                let has_earlier_kits = index + 1 < kits.len();
+                if has_earlier_kits {
                     output.note(&format!(
                         "Note: these are the snapshots of client {}. The file has another recovery kit, for earlier \
                          snapshots. If those are missing here, put that kit in a separate file.",

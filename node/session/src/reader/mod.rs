@@ -139,7 +139,9 @@ impl ReaderSession {
     pub async fn close(&self, done: Result<Exit, CliError>) -> Result<Exit, CliError> {
         // A command that has found no snapshot has not shown this caution yet, and it may be the reason.
         let is_isolated = self.catalog.reader().await.is_ok_and(|reader| reader.is_isolated());
-        self.cautions.postpone(Vec::from_iter(is_isolated.then_some(Caution::NoQuorum)));
+        if is_isolated {
+            self.cautions.postpone(vec![Caution::NoQuorum]);
+        }
 
         let closed = self.catalog.close().await;
         let workspace = self.workspace.lock().unwrap_or_else(PoisonError::into_inner).take();

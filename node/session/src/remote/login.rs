@@ -201,7 +201,9 @@ impl Login<'_> {
     async fn set_up_rclone(self, config: &Path) -> Result<(), CliError> {
         let address = &self.0.address;
         // rclone goes on without a configuration that it cannot find.
-        if read(config)?.split(|byte| *byte == b'\n').any(|line| line.starts_with(RCLONE_ENCRYPTED.as_bytes())) {
+        let is_encrypted =
+            read(config)?.split(|byte| *byte == b'\n').any(|line| line.starts_with(RCLONE_ENCRYPTED.as_bytes()));
+        if is_encrypted {
             let message = format!("{} is encrypted, and nobody can type its password for a round", config.display());
             return Err(CliError::invalid(message).hint(
                 "Save the output of `rclone config show` to a private file, and give that with --rclone-config.",
@@ -247,9 +249,10 @@ impl Login<'_> {
                 Ok(()) => return Ok(()),
                 Err(Refusal::KeyNotAccepted) if input::can_ask(output) => {
                     output.note_verbatim(&self.key_request()?);
-                    if std::mem::replace(&mut has_asked, true) {
+                    if has_asked {
                         output.note_verbatim(&self.other_key_format());
                     }
+                    has_asked = true;
                     if !input::agrees("Have you added it?") {
                         return Err(CliError::cancelled("the SSH key was not added. Nothing was changed"));
                     }
@@ -272,8 +275,11 @@ impl Login<'_> {
                 .hint("Give the fingerprint for that algorithm. If it differs too, this is not the server you mean.")),
             None if input::can_ask(output) => {
                 output.note(&format!("{presented}. {compare}"));
-                let agrees = input::agrees("Is it the same?");
-                agrees.then_some(()).ok_or_else(|| CliError::cancelled("the host key was not confirmed"))
+                if input::agrees("Is it the same?") {
+                    Ok(())
+                } else {
+                    Err(CliError::cancelled("the host key was not confirmed"))
+                }
             }
             None => Err(CliError::denied(format!("{presented}, which you have not confirmed")).hint(format!(
                 "{compare} If it is the same, repeat this command with --host-key {fingerprint}\n{}",

@@ -176,6 +176,7 @@ impl Mount {
     async fn becomes_ready(&mut self, point: &Path) -> bool {
         let clock = SystemClock::new();
         while self.is_running() {
+            // `stat` also succeeds on the bare mount point, so the mount is checked on both sides of it.
             if remote_fs::is_mounted(point) && stat(point).await.is_ok() && remote_fs::is_mounted(point) {
                 return true;
             }

@@ -27,7 +27,7 @@ pub struct FileError {
 }
 
 impl FileError {
-    /// The JSON form of a job's file errors.
+    /// The JSON form of a run's file errors.
     pub fn list(problems: &[Problem]) -> Vec<Self> {
         problems.iter().map(|problem| Self { path: problem.path.clone(), reason: problem.reason.clone() }).collect()
     }
@@ -59,7 +59,7 @@ impl From<RunOutcome> for Exit {
     }
 }
 
-/// Converts a job's error. If the user interrupted the job, `hint` says how to continue.
+/// Converts a run's error. If the user interrupted the run, `hint` says how to continue.
 pub fn stopped(job: &'static str, hint: impl Into<String>) -> impl FnOnce(RepoError) -> CliError {
     move |error| match error.kind {
         Kind::Cancelled => CliError::cancelled(format!("the {job} was stopped")).hint(hint),

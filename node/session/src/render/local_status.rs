@@ -75,7 +75,7 @@ fn length(ms: u64) -> String {
     if ms < 60_000 { "less than a minute".into() } else { human::roughly(ms) }
 }
 
-/// A cause, without the terms that only an admin knows.
+/// Words a cause without the terms that only an admin knows.
 fn reason(cause: Cause) -> String {
     match cause {
         Cause::UNREACHABLE => "the backup server cannot be reached".into(),

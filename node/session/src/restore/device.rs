@@ -1,4 +1,4 @@
-//! A restore whose destination is a block device: the confirmation, and the job that writes the image.
+//! A restore whose destination is a block device: the confirmation, and the writing of the image.
 
 use node_host::{human, text::safe_path};
 use protocol::{path::Path, replicated::SnapshotRecord};

@@ -65,7 +65,8 @@ pub async fn find(
 pub fn wants_whole_folders(catalog: &Catalog, address: &SnapshotAddress, folders: &[PathBuf]) -> bool {
     let filter = catalog.filter();
     let is_by_id = matches!(address.snapshot, SnapshotRef::IdPrefix(_));
-    !(is_by_id || folders.is_empty() || filter.job.is_some() || filter.needs_manifest())
+    let is_narrowed = is_by_id || filter.job.is_some() || filter.needs_manifest();
+    !is_narrowed && !folders.is_empty()
 }
 
 fn named_paths(part: &Part) -> String {

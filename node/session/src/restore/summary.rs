@@ -117,7 +117,9 @@ fn untouched(outcome: &RestoreOutcome) -> String {
 /// Lists the file errors that no note explains. The exit code reflects all file errors, including the explained ones.
 pub fn finish(outcome: &RestoreOutcome, output: Output) -> Exit {
     let mut limitations = outcome.limitations.affected.iter();
-    if limitations.any(|(kind, affected)| kind.is_error() && affected.count > affected.examples.len() as u64) {
+    let has_unlisted_paths =
+        limitations.any(|(kind, affected)| kind.is_error() && affected.count > affected.examples.len() as u64);
+    if has_unlisted_paths {
         output.status("With --json, a restore lists the paths that it could not restore completely.");
     }
     job_result::finish(&outcome.other_problems(), "could not be restored completely", output);

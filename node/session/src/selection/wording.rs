@@ -150,11 +150,11 @@ impl Wording {
 
         // A user's part of a snapshot has no statistics, so it seems to have no files.
         let has_figures = loss.before.iter().chain(&loss.after).any(|contents| contents.files > 0);
-        let size = |contents: Option<&Contents>| match contents.filter(|_| has_figures) {
-            Some(contents) => {
+        let size = |contents: Option<&Contents>| match contents {
+            Some(contents) if has_figures => {
                 format!(" ({}, {})", human::counted(contents.files, "file"), human::bytes(contents.bytes))
             }
-            None => String::new(),
+            _ => String::new(),
         };
         let effect = if !has_figures || loss.before.is_none() || loss.after.is_none() {
             "Files may be missing or replaced in"

@@ -91,7 +91,10 @@ impl LogLevel {
         // The directives derived from old module names come first, so that a directive for the current name wins.
         let mut directives: Vec<String> =
             directives.iter().flat_map(|directive| renamed(directive)).chain(directives.iter().cloned()).collect();
-        let unknown_word = unknown_word.filter(|_| !has_level);
+        // Beside a level, an unknown word silences nothing, and may well be the name of a module.
+        if has_level {
+            unknown_word = None;
+        }
         if unknown_word.is_some() || directives.is_empty() {
             directives.insert(0, default.into());
         }

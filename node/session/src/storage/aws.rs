@@ -42,8 +42,8 @@ pub fn find(
     let profiles = profiles(&text);
     // A file with one credential, named on the command line, is meant whatever profile the shell has exported.
     let names_single_credential = file.is_some() && profiles.iter().filter_map(Profile::credential).count() == 1;
-    let exported_profile = exported_profile
-        .filter(|name| !names_single_credential || profiles.iter().any(|profile| profile.name == name.as_str()));
+    let is_in_file = |name: &str| profiles.iter().any(|profile| profile.name == name);
+    let exported_profile = exported_profile.filter(|name| !names_single_credential || is_in_file(name));
     let chosen = choose(&profiles, profile.or(exported_profile.as_deref()));
     chosen.map(Some).map_err(|why| CliError::invalid(format!("{} {why}", path.display())))
 }

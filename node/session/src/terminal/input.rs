@@ -86,8 +86,10 @@ pub fn ask(question: &str, default: Option<&str>) -> Result<String, CliError> {
         if !io::stdin().read_line(&mut answer).is_ok_and(|len| len > 0) {
             return Err(CliError::cancelled("the input ended before the question was answered"));
         }
-        if let Some(answer) = Some(answer.trim()).filter(|answer| !answer.is_empty()).or(default) {
-            return Ok(answer.into());
+        match (answer.trim(), default) {
+            ("", None) => {}
+            ("", Some(default)) => return Ok(default.into()),
+            (answer, _) => return Ok(answer.into()),
         }
     }
 }

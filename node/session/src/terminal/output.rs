@@ -1,7 +1,7 @@
 //! A command's output: results go to stdout, and everything else to stderr.
 //!
-//! With `--json` a result is one JSON object on one line, and stdout carries nothing else. The last object is held
-//! back until the command ends, so that it can list the command's notes under `notes`.
+//! With `--json` a result is one JSON object on one line, and stdout carries nothing else. The last object is
+//! deferred until the command ends, so that it can list the command's notes under `notes`.
 //!
 //! All text is escaped here before it is printed. A failed write to stdout makes the command fail, unless the reader
 //! has closed the pipe.
@@ -165,7 +165,7 @@ impl Output {
         }
     }
 
-    /// Prints what was held back. Returns `exit`, or a failure if any output could not be written.
+    /// Prints what was deferred. Returns `exit`, or a failure if any output could not be written.
     pub fn finish(&self, exit: Exit) -> Exit {
         let mut stdout = Stdout::lock();
         let attached = std::mem::take(&mut stdout.attached);

@@ -1,4 +1,4 @@
-//! Progress reports and cancellation of a job. A terminal gets a bar, a pipe an occasional line, and `--json` nothing.
+//! Progress reports and cancellation of a run. A terminal gets a bar, a pipe an occasional line, and `--json` nothing.
 
 use std::{
     cell::{Cell, RefCell},
@@ -24,10 +24,10 @@ use crate::{error::CliError, render::activity};
 const GLANCE: Duration = Duration::from_millis(120);
 /// The interval between two progress lines in a pipe.
 const LINE: Duration = Duration::from_secs(5);
-/// The interval between two lines in a pipe that say why the job waits.
+/// The interval between two lines in a pipe that say why the run waits.
 const WAITING_LINE: Duration = Duration::from_secs(30);
 
-/// A job's label and total size.
+/// A run's label and total size.
 #[derive(Debug, Clone, Copy)]
 pub struct Shown {
     /// `backing up`, `restoring`.
@@ -38,8 +38,7 @@ pub struct Shown {
     pub bytes_total: Option<u64>,
 }
 
-/// Runs a job: shows how far it is, and cancels it on Ctrl-C. A second Ctrl-C does
-/// not wait for it to end.
+/// Awaits an operation: shows how far it is, and cancels it on Ctrl-C. A second Ctrl-C does not wait for it to end.
 pub async fn follow<F: Future>(
     output: Output,
     clock: Arc<dyn Clock>,
@@ -65,7 +64,7 @@ pub async fn follow<F: Future>(
     }
 }
 
-/// Runs a job, and shows how far it is.
+/// Awaits an operation, and shows how far it is.
 pub async fn watch<F: Future>(
     output: Output,
     clock: Arc<dyn Clock>,
@@ -148,7 +147,7 @@ impl View {
 }
 
 impl View {
-    /// Says what the job waits for, to a person who can stop it.
+    /// Says what the run waits for, to a person who can stop it.
     fn show_waiting(&self, what: &str, now: Duration) {
         let what = text::safe(what);
         if let Some(bar) = &self.bar {

@@ -189,7 +189,9 @@ fn list(workspace: &Workspace, top: &Path) -> io::Result<BTreeSet<PathBuf>> {
     let is_subvolume = |path: &PathBuf| {
         open_below(top, path).and_then(|opened| opened.metadata()).is_ok_and(|found| found.ino() == SUBVOLUME_INODE)
     };
-    Ok(names.map(|name| PathBuf::from(OsStr::from_bytes(name))).filter(is_subvolume).chain([PathBuf::new()]).collect())
+    let paths = names.map(|name| PathBuf::from(OsStr::from_bytes(name)));
+    let top_level = PathBuf::new();
+    Ok(paths.filter(is_subvolume).chain([top_level]).collect())
 }
 
 /// Deletes the workspace's snapshots in one file system.

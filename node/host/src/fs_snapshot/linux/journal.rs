@@ -62,6 +62,7 @@ impl<'a> Journal<'a> {
                 "the snapshots of {BACKUPS_MAX} earlier backups are not removed yet"
             )));
         }
+        // The id is saved before the workspace exists, so that a crash leaves nothing that the journal does not list.
         journal.record(|_| ())?;
         match Workspace::open(journal.id) {
             Ok(workspace) => Ok((journal, workspace)),
@@ -84,9 +85,12 @@ pub fn remove_all(disk: &dyn Disk) -> Vec<String> {
     let mut errors = Vec::new();
     let updated = load(disk).and_then(|mut backups| {
         // A backup stays in the journal only if its snapshots could not be removed.
-        backups.retain(|id, locations| {
-            let removed = remove(*id, locations);
-            removed.map_err(|error| errors.push((format!("nuthatch-{id:016x}"), error))).is_err()
+        backups.retain(|id, locations| match remove(*id, locations) {
+            Ok(()) => false,
+            Err(error) => {
+                errors.push((format!("nuthatch-{id:016x}"), error));
+                true
+            }
         });
         save(disk, &backups)
     });

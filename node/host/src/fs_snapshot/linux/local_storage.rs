@@ -34,7 +34,7 @@ fn holder(line: &str, device: &str) -> Option<u32> {
     let [_, "FLOCK", _, "WRITE", process, file, ..] = fields.as_slice() else { return None };
     let mut numbers = file.split(':').map(|number| u32::from_str_radix(number, 16).ok());
     let locked_device = format!("{}:{}", numbers.next()??, numbers.next()??);
-    process.parse().ok().filter(|_| locked_device == device)
+    if locked_device == device { process.parse().ok() } else { None }
 }
 
 /// The storage directory on `device` whose file `lock` the process has open, if there is one.

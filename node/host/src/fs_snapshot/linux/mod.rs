@@ -145,11 +145,13 @@ fn select<'a>(mounts: &'a MountTable, scope: Scope<'_>, volumes: &mut Volumes) -
     for mount in mounts.values() {
         let has_source = with_sources.contains(&mount.point);
         let is_virtual = mount.point.ancestors().any(|above| mounts.get(above).is_some_and(Mount::is_virtual));
-        if !has_source && (is_virtual || !(scope.enters)(&mount.point)) {
+        let is_read = has_source || !is_virtual && (scope.enters)(&mount.point);
+        if !is_read {
             continue;
         }
         match examine(mount, has_source, mounts, scope, &mut inventory) {
             Err(volume) => drop(volumes.insert(mount.point.clone(), volume)),
+            // An earlier mount of the same file system has made it a candidate already.
             Ok(_) if candidates.iter().any(|candidate| candidate.mount.device == mount.device) => {}
             Ok(logical_volume) => {
                 let same_device = mounts

@@ -55,7 +55,7 @@ impl Workspace {
     }
 
     /// Runs a program, which inherits the lock as its empty input. After one timeout no further program is started,
-    /// because a hook may be keeping a database paused.
+    /// because a hook may be keeping a database stopped.
     pub fn run(&self, command: &mut Command) -> io::Result<Vec<u8>> {
         if self.has_timed_out.load(Ordering::Relaxed) {
             return Err(io::Error::other("an earlier snapshot command has timed out"));

@@ -41,7 +41,10 @@ pub(crate) fn own_sid() -> Option<&'static Sid> {
 
 /// The numbers that stand for the user and group of this process in a snapshot.
 pub fn user_ids() -> (u32, u32) {
-    let uid = own_sid().filter(|_| !is_elevated()).map_or(0, Sid::uid);
+    let uid = match own_sid() {
+        Some(sid) if !is_elevated() => sid.uid(),
+        _ => 0,
+    };
     (uid, uid)
 }
 

@@ -45,9 +45,8 @@ impl Address {
             return of_aws_tools(rest, default_endpoint).map(Self::Bucket);
         }
         // A server may be called `s3`, with a port.
-        let restic =
-            text.strip_prefix("s3:").filter(|rest| rest.split('/').next().is_none_or(|it| it.parse::<u16>().is_err()));
-        let url = restic.unwrap_or(text);
+        let starts_with_port = |rest: &str| rest.split('/').next().is_some_and(|port| port.parse::<u16>().is_ok());
+        let url = text.strip_prefix("s3:").filter(|rest| !starts_with_port(rest)).unwrap_or(text);
         if let Some((kind @ ("sftp" | "rclone"), _)) = url.split_once(':') {
             return Err(format!(
                 "an {kind}: address can only hold a copy: add it with `nuthatch storage copy add NAME --remote ADDRESS`, \

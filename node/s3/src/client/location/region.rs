@@ -74,7 +74,9 @@ pub fn of_environment() -> Option<String> {
 /// Sets the region of a new record. The one that the user has `given` wins. The one `inherited` from the environment is
 /// used only if the host name contains none.
 pub fn choose(storage: &mut Storage, given: Option<String>, inherited: Option<String>) {
-    match given.or(inherited.filter(|_| of_endpoint(&storage.endpoint).is_none())) {
+    let host_names_region = of_endpoint(&storage.endpoint).is_some();
+    let region = if host_names_region { given } else { given.or(inherited) };
+    match region {
         Some(region) if storage.endpoint == super::address::AWS && is_region(&region) => apply(storage, region),
         Some(region) => storage.region = region,
         None => {}

@@ -126,8 +126,9 @@ fn clock(date: Option<&str>, before: u64, after: u64) -> ProbeResult {
     let millis = date.duration_since(std::time::UNIX_EPOCH).unwrap_or_default().as_millis();
     let theirs = u64::try_from(millis).unwrap_or(u64::MAX);
     // The skew is the distance of the storage's time from `before..after`. `Date` drops up to 999 milliseconds.
-    let apart =
-        Duration::from_millis(before.saturating_sub(theirs.saturating_add(999)).max(theirs.saturating_sub(after)));
+    let behind_ms = before.saturating_sub(theirs.saturating_add(999));
+    let ahead_ms = theirs.saturating_sub(after);
+    let apart = Duration::from_millis(behind_ms.max(ahead_ms));
     let found = format!("The storage's clock and this machine's are {} seconds apart.", apart.as_secs());
     if apart >= Duration::from_secs(PUT_TICKET_SECS) {
         ProbeResult::bad(CHECK, found, "Tickets do not work. Correct the clock that is wrong.")

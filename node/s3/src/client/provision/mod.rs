@@ -85,10 +85,14 @@ pub async fn run(
     // The key of a locked bucket is ready for the renewal of its locks.
     let lock_days = if exists && with_key { Rule::read(&admin.store).await.ok().map(|rule| rule.days) } else { None };
     let policy = user_policy(partition.name, &storage.bucket, &storage.prefix, lock_days);
-    let (key, owner) = match api.filter(|_| with_key) {
-        None => return Ok(Provisioned { credential: None, notes }),
-        Some(KeyApi::Minio) => (minio::create_key(&admin, credential, &policy).await?, "the administrator".into()),
-        Some(KeyApi::Iam(endpoint)) => iam::create_key(storages, (&endpoint, storage), credential, &policy).await?,
+    let (key, owner) = match api {
+        Some(KeyApi::Minio) if with_key => {
+            (minio::create_key(&admin, credential, &policy).await?, "the administrator".into())
+        }
+        Some(KeyApi::Iam(endpoint)) if with_key => {
+            iam::create_key(storages, (&endpoint, storage), credential, &policy).await?
+        }
+        _ => return Ok(Provisioned { credential: None, notes }),
     };
     notes.push(format!("Created the access key {} of {owner}, limited to this repository.", key.access_key));
     let store = storages.s3_store(storage, &key)?;
@@ -121,14 +125,12 @@ impl Admin {
             (404, Some("NoSuchBucket")) => false,
             _ => return Err(failure_in(WHAT, status, &body)),
         };
+        if headers.get("server").is_some_and(|server| server == "MinIO") {
+            return Ok((exists, true));
+        }
         // A reverse proxy may have replaced the `server` header.
-        let is_minio = headers.get("server").is_some_and(|server| server == "MinIO")
-            || self
-                .store
-                .line
-                .send(WHAT, Method::GET, minio::HEALTH, &[], None, 0)
-                .await
-                .is_ok_and(|it| it.status() == 200);
+        let health = self.store.line.send(WHAT, Method::GET, minio::HEALTH, &[], None, 0).await;
+        let is_minio = health.is_ok_and(|response| response.status() == 200);
         Ok((exists, is_minio))
     }
 

@@ -80,9 +80,12 @@ fn suffix_in(root: &Path) -> Option<&'static str> {
         read.is_ok_and(|bytes| matches!(marker::decode(&bytes), Ok(_) | Err(DecodeError::Draft { .. })))
     };
     SUFFIXES.into_iter().find(is_marked).or_else(|| {
-        let mut files = Vec::new();
         let is_repository = ["client", "cluster", "domain"].iter().all(|name| root.join(name).is_dir());
-        walk(is_repository.then_some(root)?, "cluster", &mut files).ok()?;
+        if !is_repository {
+            return None;
+        }
+        let mut files = Vec::new();
+        walk(root, "cluster", &mut files).ok()?;
         SUFFIXES.into_iter().find(|suffix| files.iter().any(|(name, _)| name.ends_with(suffix)))
     })
 }

@@ -55,7 +55,7 @@ pub(crate) const EMPTY_PAGES_MAX: u32 = 10_000;
 /// The validity of this store's own pre-signed requests. It covers the permitted clock skew.
 const OWN_REQUEST: Duration = Duration::from_secs(PUT_TICKET_SECS);
 
-/// The time for which a store that retries repeats one request, and its first pause. Each pause is twice the one before.
+/// The time for which a store that retries repeats one request, and its first delay. Each delay is twice the one before.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const RETRIES_MAX: u32 = 6;
@@ -107,7 +107,7 @@ impl S3ObjectStore {
         self.retry_while(attempt, |response| is_transient(response.status().as_u16())).await
     }
 
-    /// Repeats a request with growing pauses while it fails with `Unclear`, or `is_unclear` holds for its answer. After
+    /// Repeats a request with growing delays while it fails with `Unclear`, or `is_unclear` holds for its answer. After
     /// `self.retries` repetitions or `RETRY_TIMEOUT`, the last result is returned.
     pub(crate) async fn retry_while<T, A>(
         &self,
@@ -122,9 +122,11 @@ impl S3ObjectStore {
         loop {
             {
                 let result = request().await;
-                let is_unclear =
-                    result.as_ref().map_or_else(|error| matches!(error, StoreError::Unclear { .. }), is_unclear);
-                if !is_unclear || attempt >= self.retries || self.clock.monotonic() >= give_up {
+                let should_retry = match &result {
+                    Ok(answer) => is_unclear(answer),
+                    Err(error) => matches!(error, StoreError::Unclear { .. }),
+                };
+                if !should_retry || attempt >= self.retries || self.clock.monotonic() >= give_up {
                     return result;
                 }
             }
@@ -202,14 +204,19 @@ impl S3ObjectStore {
             let page = self.page(&what, &prefix, token.as_deref()).await?;
             // Where much was deleted, pages may be empty, and others follow.
             empty_pages = if page.contents.is_empty() { empty_pages + 1 } else { 0 };
-            if page.contents.first().is_some_and(|first| !first_keys.insert(first.key.clone())) {
+            let is_repeated_page = page.contents.first().is_some_and(|first| !first_keys.insert(first.key.clone()));
+            if is_repeated_page {
                 return endless(what);
             }
             for object in page.contents {
-                let Some(name) =
-                    object.key.strip_prefix(&location.key_prefix).filter(|_| object.key.starts_with(&prefix))
-                else {
-                    return invalid(format!("asked for objects below {prefix:?}, the storage lists {:?}", object.key));
+                let name = match object.key.strip_prefix(&location.key_prefix) {
+                    Some(name) if object.key.starts_with(&prefix) => name,
+                    _ => {
+                        return invalid(format!(
+                            "asked for objects below {prefix:?}, the storage lists {:?}",
+                            object.key
+                        ));
+                    }
                 };
                 if with_archived || !object.storage_class.as_deref().is_some_and(is_archive_class) {
                     visit(name, object.size);

@@ -41,7 +41,7 @@ use crate::client::{
     },
 };
 
-/// The pause between probes, each of which costs a TLS handshake.
+/// The delay between probes, each of which costs a TLS handshake.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(8);
 /// The local address's head start, unless it is in use. Then it has to fail, so that congestion causes no change.
@@ -123,11 +123,14 @@ impl Prober {
         loop {
             self.demand.notified().await;
             let own_ip = UdpNet.own_ip();
-            match self.race(if current == Some((false, own_ip)) { PROBE_TIMEOUT } else { HEAD_START }).await {
+            let is_local_in_use = current == Some((false, own_ip));
+            let head_start = if is_local_in_use { PROBE_TIMEOUT } else { HEAD_START };
+            match self.race(head_start).await {
                 Ok(route) => {
                     let is_public = route.relay.is_some();
-                    // This compares the previous choice with the new one.
-                    if current.replace((is_public, own_ip)) != current {
+                    let winner = Some((is_public, own_ip));
+                    if current != winner {
+                        current = winner;
                         let address = if is_public { &self.public } else { &self.location.host };
                         tracing::info!(%address, "using this address of the storage");
                         self.choice.send_replace(Some(Ok(Arc::new(route))));
@@ -135,7 +138,7 @@ impl Prober {
                 }
                 Err(reason) if current.is_none() => {
                     self.choice.send_replace(Some(Err(reason)));
-                    // The callers pause before they ask again.
+                    // The callers back off before they ask again.
                     continue;
                 }
                 // Running transfers may be what delays the probes, and they have their own timeouts.

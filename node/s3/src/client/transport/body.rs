@@ -103,19 +103,12 @@ pub async fn part_of(
     len_max: usize,
 ) -> Result<Bytes, StoreError> {
     let header = response.headers().get("content-range").and_then(|value| value.to_str().ok());
-    let (start, last, total) = match header.and_then(content_range) {
-        Some((start, last, total)) if start == range.start && (last + 1 == range.end.min(total)) => {
-            (start, last, total)
-        }
-        _ => {
-            let reason = format!(
-                "asked for bytes {} to {}, it sent {}",
-                range.start,
-                range.end,
-                header.unwrap_or("something else")
-            );
-            return Err(StoreError::unclear(what, reason));
-        }
+    let is_requested =
+        |&(start, last, total): &(u64, u64, u64)| start == range.start && last + 1 == range.end.min(total);
+    let Some((start, last, total)) = header.and_then(content_range).filter(is_requested) else {
+        let reason =
+            format!("asked for bytes {} to {}, it sent {}", range.start, range.end, header.unwrap_or("something else"));
+        return Err(StoreError::unclear(what, reason));
     };
     let body = body_of(line, what, response, len_max).await?;
     if body.len() as u64 == last + 1 - start {

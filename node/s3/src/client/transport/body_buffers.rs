@@ -10,9 +10,9 @@ use bytes::Bytes;
 const POOLED_BYTES_MIN: usize = 4 << 20;
 /// Capacities are multiples of this, so that bodies of about the same length fit each other's buffers.
 const CAPACITY_STEP: usize = 1 << 20;
-/// A reused buffer is at most this much longer than its body, because the job's budget counts only the body.
+/// A reused buffer is at most this much longer than its body, because the caller's budget counts only the body.
 const SPARE_BYTES_MAX: usize = 3 << 20;
-/// The free buffers that are kept. A job asks for the next one as soon as it has dropped one.
+/// The free buffers that are kept. A reader asks for the next one as soon as it has dropped one.
 const FREE_MAX: usize = 2;
 
 type Pool = Mutex<Vec<Vec<u8>>>;

@@ -251,6 +251,7 @@ impl StorageConnection {
                     let should_repeat = self.should_reroute(&route, bypassed_proxy, &method, &error).await;
                     (Err(self.broken(what, &error)), should_repeat)
                 }
+                // The wait has stalled. A write may have taken effect, so only a read is repeated.
                 Err(error) => (Err(error), route.liveness.is_silent() && is_read(&method)),
             };
             if !should_repeat || reroutes == REROUTES_MAX {
@@ -281,10 +282,13 @@ impl StorageConnection {
         }
     }
 
-    /// Holds back all requests to this storage, if an answer asks for that.
+    /// Delays all requests to this storage, if an answer asks for that.
     pub fn note_retry_after(&self, status: StatusCode, headers: &HeaderMap) {
-        let value = headers.get("retry-after").filter(|_| matches!(status.as_u16(), 429 | 503));
-        if let Some(pause) = value.and_then(|value| retry_after(value.to_str().ok()?, self.clock.now().0)) {
+        if !matches!(status.as_u16(), 429 | 503) {
+            return;
+        }
+        let value = headers.get("retry-after").and_then(|value| value.to_str().ok());
+        if let Some(pause) = value.and_then(|value| retry_after(value, self.clock.now().0)) {
             let mut not_before = self.not_before.lock().unwrap_or_else(PoisonError::into_inner);
             *not_before = (self.clock.monotonic() + pause.min(RETRY_AFTER_MAX)).max(*not_before);
         }
@@ -409,7 +413,7 @@ fn is_unanswered_read(error: &reqx::Error) -> bool {
     matches!(error, reqx::Error::Transport { kind: TransportErrorKind::Read, method, .. } if is_read(method))
 }
 
-/// The pause that a `Retry-After` header asks for, in seconds or as a date.
+/// The delay that a `Retry-After` header asks for, in seconds or as a date.
 fn retry_after(value: &str, now_ms: u64) -> Option<Duration> {
     value.trim().parse().map(Duration::from_secs).ok().or_else(|| {
         let date = httpdate::parse_http_date(value).ok()?.duration_since(std::time::UNIX_EPOCH).ok()?;

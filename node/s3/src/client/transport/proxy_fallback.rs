@@ -44,9 +44,15 @@ impl ProxyFallback {
     /// Tests a bypassed proxy again, if that is due.
     pub async fn retest(&self) {
         let now = self.clock.monotonic();
-        // The new time keeps concurrent requests from testing too.
-        let due = self.unreachable_at().as_mut().filter(|at| now >= **at + RETEST_INTERVAL).map(|at| *at = now);
-        if due.is_some() {
+        let is_due = match &mut *self.unreachable_at() {
+            Some(tested_at) if now >= *tested_at + RETEST_INTERVAL => {
+                // The new time keeps concurrent requests from testing too.
+                *tested_at = now;
+                true
+            }
+            _ => false,
+        };
+        if is_due {
             Box::pin(self.test()).await;
         }
     }

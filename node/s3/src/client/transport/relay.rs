@@ -19,7 +19,7 @@ use tokio::{
 
 /// The time for a CONNECT request, and then for the connection to the storage.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// The pause after `accept` fails for lack of resources.
+/// The delay after `accept` fails for lack of resources.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// A running relay. Dropping it closes its connections.

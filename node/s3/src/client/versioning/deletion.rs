@@ -69,7 +69,8 @@ pub async fn probe(store: &S3ObjectStore, path: &str) -> Result<Deletion, StoreE
         return Ok(Deletion::Delayed);
     }
     let is_marker = headers.get("x-amz-delete-marker").is_some_and(|value| value == "true");
-    let Some(marker) = version_id(&headers).filter(|_| is_marker) else {
+    let marker = if is_marker { version_id(&headers) } else { None };
+    let Some(marker) = marker else {
         // Some servers make no marker for a name that does not exist, even in a versioned bucket.
         return match full {
             Some(full) => Err(full),

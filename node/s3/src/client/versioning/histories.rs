@@ -106,7 +106,9 @@ impl<'a> Histories<'a> {
             // Longer keys belong to somebody else, and are listed last.
             page.versions.retain(|version| version.key == *prefix);
             page.markers.retain(|marker| marker.key == *prefix);
-            next = next.filter(|_| !page.versions.is_empty() || !page.markers.is_empty());
+            if page.versions.is_empty() && page.markers.is_empty() {
+                next = None;
+            }
         }
 
         if let Some(next) = &next {

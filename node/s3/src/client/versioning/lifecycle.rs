@@ -79,11 +79,11 @@ impl Rule {
             let start = format!("{key_prefix}{directory}");
             start.starts_with(prefix) || directory.ends_with('/') && prefix.starts_with(&start)
         };
-        self.status == "Enabled"
-            // The repository's objects have no tags.
-            && filter.tag.iter().all(|tag| tag.key.is_none())
-            && [MARKER, "domain/", "client/", "cluster/"].into_iter().any(overlaps)
-            && !prefix.starts_with(&format!("{key_prefix}{PROBES}"))
+        // The repository's objects have no tags.
+        let needs_tag = filter.tag.iter().any(|tag| tag.key.is_some());
+        let matches_repository = [MARKER, "domain/", "client/", "cluster/"].into_iter().any(overlaps);
+        let matches_only_probes = prefix.starts_with(&format!("{key_prefix}{PROBES}"));
+        self.status == "Enabled" && !needs_tag && matches_repository && !matches_only_probes
     }
 
     fn deletes(&self, objects: &str, when: &str) -> String {
@@ -137,7 +137,10 @@ impl Rules {
         let period = |rule: &Rule| {
             let expiration = &rule.noncurrent_version_expiration;
             // A deleted object has one version, which a rule that spares the newest versions never removes.
-            let days = expiration.noncurrent_days.filter(|_| expiration.newer_noncurrent_versions == 0)?;
+            if expiration.newer_noncurrent_versions > 0 {
+                return None;
+            }
+            let days = expiration.noncurrent_days?;
             Some((days, rule.deletes("old versions", &after(days))))
         };
         self.rules.iter().filter_map(period).min()

@@ -149,7 +149,10 @@ fn location_of(entry: &Entry) -> String {
     let mut segments: Vec<&str> = entry.key.as_str().split('/').collect();
     let is_marker = segments.pop() == Some(MARKER);
     let top_level = segments.iter().rposition(|segment| TOP_LEVEL.contains(segment));
-    segments.truncate(top_level.filter(|_| !is_marker).unwrap_or(segments.len()));
+    // The marker lies directly below the prefix, so all of its directories belong to that.
+    if !is_marker && let Some(top_level) = top_level {
+        segments.truncate(top_level);
+    }
     segments.insert(0, &entry.bucket);
     segments.join("/")
 }
@@ -184,8 +187,11 @@ pub fn restore(root: &Path, since: UnixMillis, dry_run: bool) -> io::Result<Rest
 fn restore_entry(entry: &Entry, file: &Path, dry_run: bool) -> io::Result<bool> {
     let exists = file.try_exists()?;
     // Someone with the credential can delete an object and then store other bytes under its name.
-    if exists && (!has_named_hash(&entry.file, &entry.key)? || has_named_hash(file, &entry.key)?) {
-        return Ok(false);
+    if exists {
+        let is_only_entry_genuine = has_named_hash(&entry.file, &entry.key)? && !has_named_hash(file, &entry.key)?;
+        if !is_only_entry_genuine {
+            return Ok(false);
+        }
     }
     if dry_run {
         return Ok(true);

@@ -94,8 +94,12 @@ impl Trash {
     pub(super) fn open(root: &Path, clock: Arc<dyn Clock>) -> io::Result<Self> {
         let path = root.join(TRASH);
         let read = |name: &str| fs::read_to_string(path.join(name)).ok()?.trim().parse::<u64>().ok();
-        let last_seen = read(LAST_SEEN).filter(|_| is_removable(root));
-        let absence = last_seen.map_or(0, |last| (clock.now().0 / 1000).saturating_sub(last).min(ABSENCE_SECS_MAX));
+        let absence = match read(LAST_SEEN) {
+            Some(last_seen) if is_removable(root) => {
+                (clock.now().0 / 1000).saturating_sub(last_seen).min(ABSENCE_SECS_MAX)
+            }
+            _ => 0,
+        };
         let saved = read(CLOCK).map(|secs| secs.saturating_add(absence));
         // A batch is named after a time that the clock has reached, even if that time was never saved.
         let newest = batches(&path)?.last().map(|(start_secs, _)| *start_secs);

@@ -40,7 +40,9 @@ pub(super) fn update(home: &Home) -> Result<(), CliError> {
     }
 
     let mut printed = String::new();
-    if let Some(key) = home.encrypted_root_key()?.filter(|_| home.is_root_key_confirmed() == Some(true)) {
+    if let Some(key) = home.encrypted_root_key()?
+        && home.is_root_key_confirmed() == Some(true)
+    {
         printed = format!("{}\n{}", key.public()?, read(LOCATIONS).unwrap_or_default());
     }
     write_readable(&directory.join(PRINTED), &printed)

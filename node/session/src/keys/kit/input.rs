@@ -69,14 +69,11 @@ fn openers(path: &Path, what: &str) -> Result<Vec<RingOpener>, CliError> {
 
 /// Reads the kit from a file or a pipe. Returns None if the user must type it.
 fn text(path: &Path) -> Result<Option<Zeroizing<String>>, CliError> {
-    match path == Path::new("-") {
-        true if io::stdin().is_terminal() => Ok(None),
-        true => input::read_stdin("").map(Some),
-        false => {
-            input::warn_if_open(path);
-            input::read_file(path).map(Some)
-        }
+    if path != Path::new("-") {
+        input::warn_if_open(path);
+        return input::read_file(path).map(Some);
     }
+    if io::stdin().is_terminal() { Ok(None) } else { input::read_stdin("").map(Some) }
 }
 
 fn kits(text: &str) -> Result<Vec<KitWords>, CliError> {

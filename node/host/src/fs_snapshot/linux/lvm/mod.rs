@@ -113,7 +113,8 @@ pub(super) fn take(job: &mut Job<'_>, candidates: &[Candidate<'_>]) -> Vec<Snaps
     for candidate in candidates {
         let Some(origin) = &candidate.logical_volume else { continue };
         let may_do_harm = !origin.is_thin() && !job.scope.is_required;
-        match may_do_harm.then(|| thick::harm(candidate.mount)).flatten() {
+        let harm = if may_do_harm { thick::harm(candidate.mount) } else { None };
+        match harm {
             Some(reason) => candidate.mark(&Volume::Declined(reason), &mut job.volumes),
             None => origins.push((candidate, origin)),
         }

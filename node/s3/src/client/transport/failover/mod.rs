@@ -44,12 +44,12 @@ const TICK: Duration = Duration::from_millis(250);
 /// The time without progress after which a request starts a check.
 const SUSPICION: Duration = Duration::from_secs(1);
 /// The time without progress after which a request fails if it only may be at a dead address. Throttling and a
-/// server's disk cause shorter pauses.
+/// server's disk cause shorter stalls.
 const DOUBTFUL_IDLE_MAX: Duration = Duration::from_secs(5);
 /// The time that an address gets to answer, plus a multiple of the latency of the one that has answered.
 const GRACE: Duration = Duration::from_millis(1500);
 const GRACE_LATENCIES: u32 = 4;
-/// The pause between two checks, or a multiple of the latency if that is longer, so that pings do not fill a slow link.
+/// The delay between two checks, or a multiple of the latency if that is longer, so that pings do not fill a slow link.
 const CHECK_PAUSE: Duration = Duration::from_secs(4);
 const CHECK_PAUSE_LATENCIES: u32 = 20;
 /// A request that its caller cancels after waiting this long counts as failed. Orchestrators wait four seconds or more.
@@ -183,6 +183,7 @@ impl Failover {
         if self.clock.monotonic() < *next_check {
             return;
         }
+        // No other check starts until this one has ended.
         *next_check = Duration::MAX;
         drop(next_check);
 
