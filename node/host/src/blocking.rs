@@ -76,14 +76,14 @@ impl Shared {
         Arc::new(Self { state: Mutex::default(), wake: Condvar::new(), threads_max })
     }
 
-    fn start(self: &Arc<Self>, job: Job) {
+    fn start(self: &Arc<Self>, task: Job) {
         let mut state = self.lock();
-        state.jobs.push_back(job);
+        state.jobs.push_back(task);
         // A woken thread counts as idle until it runs, so the idle threads are compared with all waiting tasks.
-        let grow = state.jobs.len() > state.idle && state.threads < self.threads_max;
-        state.threads += usize::from(grow);
+        let needs_thread = state.jobs.len() > state.idle && state.threads < self.threads_max;
+        state.threads += usize::from(needs_thread);
         drop(state);
-        if grow && let Err(error) = self.grow() {
+        if needs_thread && let Err(error) = self.grow() {
             // An existing thread will run the task later.
             tracing::warn!(%error, "cannot start another thread");
             self.lock().threads -= 1;
@@ -106,10 +106,10 @@ impl Shared {
     fn work(&self) {
         let mut state = self.lock();
         loop {
-            if let Some(job) = state.jobs.pop_front() {
+            if let Some(task) = state.jobs.pop_front() {
                 drop(state);
                 // The task's caller detects the panic itself. Keep the thread alive.
-                let _ = panic::catch_unwind(panic::AssertUnwindSafe(job));
+                let _ = panic::catch_unwind(panic::AssertUnwindSafe(task));
                 state = self.lock();
             } else if state.closed {
                 state.threads -= 1;
@@ -124,12 +124,12 @@ impl Shared {
 }
 
 impl Blocking for ThreadPool {
-    fn start(&self, job: Job) {
-        self.shared.start(job);
+    fn start(&self, task: Job) {
+        self.shared.start(task);
     }
 
-    fn start_prefetch(&self, job: Job) {
-        self.prefetch.start(job);
+    fn start_prefetch(&self, task: Job) {
+        self.prefetch.start(task);
     }
 
     fn parallelism(&self) -> usize {

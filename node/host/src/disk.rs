@@ -90,30 +90,30 @@ impl DataDir {
 
     /// Replaces a file atomically. On a full disk, it gives up the reserve step by step until the write succeeds.
     fn write(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
-        let _one = self.replacing.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-        let mut written = self.write_once(name, bytes);
-        let Ok(reserve) = self.reserve(false) else { return written };
+        let _replacing = self.replacing.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let mut result = self.write_once(name, bytes);
+        let Ok(reserve) = self.reserve(false) else { return result };
         let is_full = |error: &io::Error| matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded);
         // Release small steps, because the process that filled the disk may take any freed space.
-        while written.as_ref().is_err_and(is_full)
+        while result.as_ref().is_err_and(is_full)
             && let len @ 1.. = reserve.metadata()?.len()
         {
             reserve.set_len(len.saturating_sub(RESERVE_STEP_BYTES))?;
-            written = self.write_once(name, bytes);
+            result = self.write_once(name, bytes);
         }
         // Refill the reserve as far as space allows.
         let _ = fill(&reserve);
-        written
+        result
     }
 
     fn write_once(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
         let target = component(&self.path, name)?;
-        let new = component(&self.path, &format!("{name}{NEW}"))?;
+        let temp_path = component(&self.path, &format!("{name}{NEW}"))?;
         // A temporary file that a crash left behind may have wider permissions or be a link.
-        remove_if_there(&new)?;
-        if let Err(error) = os::replace(&target, &new, bytes) {
+        remove_if_there(&temp_path)?;
+        if let Err(error) = os::replace(&target, &temp_path, bytes) {
             // The error that matters is the first one.
-            let _ = remove_if_there(&new);
+            let _ = remove_if_there(&temp_path);
             return Err(error);
         }
         sync_dir(&self.path)
@@ -205,15 +205,15 @@ pub fn read_json_or_warn<T: serde::de::DeserializeOwned>(disk: &dyn Disk, name: 
 /// Allocates the reserve's disk space.
 fn fill(reserve: &File) -> io::Result<()> {
     const BLOCK_BYTES: u64 = 4096;
-    for at in (reserve.metadata()?.len()..RESERVE_BYTES).step_by(BLOCK_BYTES as usize) {
+    for offset in (reserve.metadata()?.len()..RESERVE_BYTES).step_by(BLOCK_BYTES as usize) {
         // On macOS, each `fallocate` would add the file's whole length to its allocation.
         #[cfg(target_os = "macos")]
-        std::os::unix::fs::FileExt::write_all_at(reserve, &[0; BLOCK_BYTES as usize], at)?;
+        std::os::unix::fs::FileExt::write_all_at(reserve, &[0; BLOCK_BYTES as usize], offset)?;
         #[cfg(target_os = "linux")]
-        rustix::fs::fallocate(reserve, rustix::fs::FallocateFlags::empty(), at, BLOCK_BYTES)?;
+        rustix::fs::fallocate(reserve, rustix::fs::FallocateFlags::empty(), offset, BLOCK_BYTES)?;
         // Windows allocates the whole length of a file that is not marked as sparse.
         #[cfg(windows)]
-        reserve.set_len(at + BLOCK_BYTES)?;
+        reserve.set_len(offset + BLOCK_BYTES)?;
     }
     Ok(())
 }
@@ -228,8 +228,8 @@ fn remove_if_there(path: &Path) -> io::Result<()> {
 /// `directory/name`, if `name` is one plain path component.
 fn component(directory: &Path, name: &str) -> io::Result<PathBuf> {
     let forbidden: &[char] = if cfg!(windows) { &['/', '\0', '\\', ':'] } else { &['/', '\0'] };
-    let plain = !name.is_empty() && name != "." && name != ".." && !name.contains(forbidden);
-    if plain {
+    let is_plain = !name.is_empty() && name != "." && name != ".." && !name.contains(forbidden);
+    if is_plain {
         Ok(directory.join(name))
     } else {
         Err(io::Error::new(ErrorKind::InvalidInput, format!("{name:?} is not a plain file name")))

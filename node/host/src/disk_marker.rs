@@ -15,12 +15,12 @@ const MACHINE_GENERATION_BYTES_MAX: u64 = 4096;
 
 /// The fingerprint of a file.
 pub fn of(path: &Path) -> io::Result<Marker> {
-    let found = stat::at(CWD, path.as_os_str())?;
+    let metadata = stat::at(CWD, path.as_os_str())?;
     let nanos = |time: FileTime| i128::from(time.secs) * 1_000_000_000 + i128::from(time.nanos);
     Ok(Marker {
-        inode: found.inode,
-        born_ns: found.birth.map(nanos),
-        changed_ns: nanos(found.ctime),
+        inode: metadata.inode,
+        born_ns: metadata.birth.map(nanos),
+        changed_ns: nanos(metadata.ctime),
         machine: machine_generation(),
     })
 }

@@ -42,15 +42,16 @@ where
     let (host, port) = parts.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "it is not HOST:PORT"))?;
     let last_answer = last_answer(host);
     let mut answers = last_answer.subscribe();
-    let fresh = ask(host.to_owned(), resolve, last_answer);
-    tokio::pin!(fresh);
-    let mut addresses = match tokio::time::timeout(FRESH_ANSWER_TIMEOUT, &mut fresh).await {
+    let fresh_lookup = ask(host.to_owned(), resolve, last_answer);
+    tokio::pin!(fresh_lookup);
+    let mut addresses = match tokio::time::timeout(FRESH_ANSWER_TIMEOUT, &mut fresh_lookup).await {
         Ok(addresses) => addresses?,
         Err(_) => {
-            let known = async { answers.wait_for(|known| !known.is_empty()).await.ok().map(|known| known.clone()) };
+            let cached =
+                async { answers.wait_for(|answer| !answer.is_empty()).await.ok().map(|answer| answer.clone()) };
             tokio::select! {
-                addresses = fresh => addresses?,
-                Some(addresses) = known => addresses,
+                addresses = fresh_lookup => addresses?,
+                Some(addresses) = cached => addresses,
             }
         }
     };

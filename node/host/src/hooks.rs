@@ -48,28 +48,28 @@ impl Default for Hooks {
 
 impl Hooks {
     /// Runs a hook to completion. The error is a message for the user.
-    pub async fn run(&self, action: Hook<'_>) -> Result<(), String> {
-        let report = self.run_with_report(action).await?;
+    pub async fn run(&self, hook: Hook<'_>) -> Result<(), String> {
+        let report = self.run_with_report(hook).await?;
         for warning in report.warnings {
-            tracing::warn!("the hook {} says: {WARNING_PREFIX}{warning}", action.name);
+            tracing::warn!("the hook {} says: {WARNING_PREFIX}{warning}", hook.name);
         }
         if report.failed_dumps.is_empty() { Ok(()) } else { Err(report.failed_dumps.join("; ")) }
     }
 
     /// Runs a hook to completion. Returns the lines of its stderr that are marked as warnings, and logs the others. If a
     /// built-in hook for dumps fails, that is no error, and those other lines are returned as the failed dumps.
-    pub async fn run_with_report(&self, action: Hook<'_>) -> Result<HookReport, String> {
-        self.run_with_grace(action, TERMINATION_GRACE).await
+    pub async fn run_with_report(&self, hook: Hook<'_>) -> Result<HookReport, String> {
+        self.run_with_grace(hook, TERMINATION_GRACE).await
     }
 
     /// A hook that times out is asked to terminate, and its process group is killed after `grace`.
-    async fn run_with_grace(&self, action: Hook<'_>, grace: Duration) -> Result<HookReport, String> {
-        let name = control::policy::action(action.name)?;
-        let refused = |error: io::Error| format!("cannot run the hook {}: {error}", self.0.join(&name).display());
+    async fn run_with_grace(&self, hook: Hook<'_>, grace: Duration) -> Result<HookReport, String> {
+        let name = control::policy::action(hook.name)?;
+        let cannot_run = |error: io::Error| format!("cannot run the hook {}: {error}", self.0.join(&name).display());
         let program = self.trusted(&name);
         #[cfg(target_os = "linux")]
         let program = program.map_err(|error| built_in_hooks::advise_installation(&name, error));
-        let program = program.map_err(refused)?;
+        let program = program.map_err(cannot_run)?;
         #[cfg(target_os = "linux")]
         let makes_dumps = built_in_hooks::is_dump_stub(&name, &program);
         #[cfg(not(target_os = "linux"))]
@@ -78,24 +78,24 @@ impl Hooks {
         #[cfg(target_os = "linux")]
         command.env(built_in_hooks::PROGRAM_VARIABLE, built_in_hooks::running_program());
         command
-            .envs(action.variables.iter().map(|(name, value)| (name, value)))
+            .envs(hook.variables.iter().map(|(name, value)| (name, value)))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
-        let (mut child, mut group) = Group::spawn(&mut command).map_err(refused)?;
+        let (mut child, mut group) = Group::spawn(&mut command).map_err(cannot_run)?;
         let input = child.stdin.take();
         let mut output = Output::of(&mut child);
-        let feed = async move {
+        let write_input = async move {
             // A hook need not read its input, so a failed write is no error.
             if let Some(mut input) = input {
-                let _ = input.write_all(action.input).await;
+                let _ = input.write_all(hook.input).await;
             }
         };
         let serve_pipes = async {
-            tokio::join!(feed, output.read());
+            tokio::join!(write_input, output.read());
             std::future::pending().await
         };
-        let ended = timeout(action.timeout, async {
+        let ended = timeout(hook.timeout, async {
             tokio::select! { ended = child.wait() => ended, never = serve_pipes => never }
         })
         .await;
@@ -103,7 +103,7 @@ impl Hooks {
         let failure = match ended {
             Ok(ended) => {
                 group.has_ended();
-                let status = ended.map_err(refused)?;
+                let status = ended.map_err(cannot_run)?;
                 (!status.success()).then(|| format!("failed ({status})"))
             }
             Err(_) => {
@@ -117,14 +117,14 @@ impl Hooks {
                 };
                 let _ = timeout(grace, terminated).await;
                 drop(group);
-                Some(format!("timed out after {}", control::units::duration_text(action.timeout)))
+                Some(format!("timed out after {}", control::units::duration_text(hook.timeout)))
             }
         };
 
         let stderr = output.finish().await;
         let stderr_tail = |bytes: usize| String::from_utf8_lossy(&stderr[stderr.len().saturating_sub(bytes)..]);
-        if !makes_dumps && let Some(how) = &failure {
-            return Err(format!("the hook {name} {how}: {}", stderr_tail(ERROR_BYTES).trim())
+        if !makes_dumps && let Some(reason) = &failure {
+            return Err(format!("the hook {name} {reason}: {}", stderr_tail(ERROR_BYTES).trim())
                 .trim_end_matches(": ")
                 .into());
         }
@@ -136,10 +136,10 @@ impl Hooks {
                 None => tracing::warn!("the hook {name} says: {line}"),
             }
         }
-        if let Some(how) = failure
+        if let Some(reason) = failure
             && (has_timed_out || report.failed_dumps.is_empty())
         {
-            report.failed_dumps.push(format!("the hook {name} {how}"));
+            report.failed_dumps.push(format!("the hook {name} {reason}"));
         }
         Ok(report)
     }
@@ -151,8 +151,8 @@ impl Hooks {
         // This lets one policy name a hook for machines of every system.
         if cfg!(windows) && !WINDOWS_EXTENSIONS.iter().any(|extension| has_extension(&program, extension)) {
             let candidates = WINDOWS_EXTENSIONS.map(|extension| program.with_added_extension(extension));
-            let found = candidates.into_iter().find(|path| path.is_file());
-            program = found.ok_or_else(|| io::Error::other("there is no such .exe, .cmd, .bat or .ps1 file"))?;
+            let existing = candidates.into_iter().find(|path| path.is_file());
+            program = existing.ok_or_else(|| io::Error::other("there is no such .exe, .cmd, .bat or .ps1 file"))?;
         }
         let program = os::canonical(&program)?;
         os::check_trusted(&directory)?;
@@ -166,7 +166,7 @@ impl Hooks {
 }
 
 fn has_extension(path: &Path, extension: &str) -> bool {
-    path.extension().is_some_and(|own| own.eq_ignore_ascii_case(extension))
+    path.extension().is_some_and(|actual| actual.eq_ignore_ascii_case(extension))
 }
 
 /// The command that runs a hook's file, with its working directory.

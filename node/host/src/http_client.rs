@@ -51,9 +51,9 @@ pub fn tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Err
     while let Some(error) = cause {
         let inner = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
         let inner = inner.map(|inner| inner as &(dyn Error + 'static));
-        let found = inner.and_then(tls_error).or_else(|| error.downcast_ref::<rustls::Error>());
-        if found.is_some() {
-            return found;
+        let tls_cause = inner.and_then(tls_error).or_else(|| error.downcast_ref::<rustls::Error>());
+        if tls_cause.is_some() {
+            return tls_cause;
         }
         cause = error.source();
     }

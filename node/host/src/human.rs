@@ -92,35 +92,39 @@ fn in_zone(seconds: i64, zone: &TimeZone) -> Option<String> {
     Some(local.strftime("%Y-%m-%d %H:%M:%S %Z").to_string())
 }
 
-/// A table with one line for each row, aligned by display width. The columns in `right` are right-aligned.
+/// A table with one line for each row, aligned by display width. The columns in `right_aligned` are right-aligned.
 ///
 /// Cells are escaped. A padded cell is cut off at 65,535 columns.
-pub fn columns(rows: &[Vec<String>], right: &[usize]) -> String {
-    let count = rows.iter().map(Vec::len).max().unwrap_or(0);
+pub fn columns(rows: &[Vec<String>], right_aligned: &[usize]) -> String {
+    let column_count = rows.iter().map(Vec::len).max().unwrap_or(0);
     // A left-aligned last column stays out of the table, which would pad every line to the longest cell.
-    let padded = if right.iter().any(|column| column + 1 == count) { count } else { count.saturating_sub(1) };
+    let padded_count = if right_aligned.iter().any(|column| column + 1 == column_count) {
+        column_count
+    } else {
+        column_count.saturating_sub(1)
+    };
     let mut table = Table::new();
     table.load_style(presets::NOTHING);
     for cells in rows {
-        let mut row = Row::from(cells.iter().take(padded).map(|cell| text::safe(cell)));
+        let mut row = Row::from(cells.iter().take(padded_count).map(|cell| text::safe(cell)));
         row.max_height(1);
         table.add_row(row);
     }
     for (index, column) in table.column_iter_mut().enumerate() {
         column.set_padding((0, 2));
-        if right.contains(&index) {
+        if right_aligned.contains(&index) {
             column.set_cell_alignment(CellAlignment::Right);
         }
     }
     let mut lines = table.lines();
-    let mut all = String::new();
+    let mut rendered = String::new();
     for cells in rows {
         let mut line = lines.next().unwrap_or_default();
-        line.push_str(&text::safe(cells.get(padded).map_or("", String::as_str)));
-        all.push_str(line.trim_end());
-        all.push('\n');
+        line.push_str(&text::safe(cells.get(padded_count).map_or("", String::as_str)));
+        rendered.push_str(line.trim_end());
+        rendered.push('\n');
     }
-    all
+    rendered
 }
 
 #[cfg(test)]

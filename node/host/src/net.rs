@@ -36,8 +36,8 @@ impl Net for UdpNet {
 
     fn own_ip(&self) -> Option<IpAddr> {
         // Both addresses are reserved for documentation (RFC 5737, RFC 3849).
-        let four = source_ip((Ipv4Addr::new(192, 0, 2, 1), DISCARD_PORT).into());
-        four.or_else(|| source_ip((Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1), DISCARD_PORT).into()))
+        let ipv4 = source_ip((Ipv4Addr::new(192, 0, 2, 1), DISCARD_PORT).into());
+        ipv4.or_else(|| source_ip((Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1), DISCARD_PORT).into()))
     }
 
     fn source_ip(&self, destination: SocketAddr) -> Option<IpAddr> {

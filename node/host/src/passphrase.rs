@@ -69,7 +69,7 @@ impl Passphrase {
     }
 
     fn also_try(&mut self, text: &str) {
-        if self.spellings().all(|known| known != text) {
+        if self.spellings().all(|spelling| spelling != text) {
             self.others.push(Zeroizing::new(text.into()));
         }
     }

@@ -101,9 +101,9 @@ impl Secrets {
             return Ok(None);
         }
         // With a passphrase variable set, keys must never be written as plaintext.
-        let mut known = self.known();
-        let passphrase = known.passphrase(&self.directory)?;
-        known.new_key(&passphrase).map(Some)
+        let mut cache = self.known();
+        let passphrase = cache.passphrase(&self.directory)?;
+        cache.new_key(&passphrase).map(Some)
     }
 
     /// The names of the existing key files.
@@ -118,32 +118,32 @@ impl Secrets {
 
     /// Derives a key from a new passphrase, which is from now on also tried for decryption.
     pub fn add(&self, passphrase: &str) -> io::Result<Key> {
-        let mut known = self.known();
+        let mut cache = self.known();
         let passphrase = Passphrase::new(passphrase);
-        known.next = Some(passphrase.clone());
-        known.new_key(&passphrase)
+        cache.next = Some(passphrase.clone());
+        cache.new_key(&passphrase)
     }
 
     /// Decrypts a file, and returns its key and plaintext.
     fn unlock(&self, name: &str, bytes: &[u8]) -> io::Result<(Key, Vec<u8>)> {
         let damaged = || io::Error::other(format!("{name} is damaged: restore it from a copy"));
         let body = bytes.strip_prefix(MAGIC).ok_or_else(damaged)?;
-        let (kdf, sealed): (Kdf, Blob) = codec::decode("sealed file", body).map_err(|_| damaged())?;
-        let open = |key: &Key| siv::open("sealed file", &key.1, name.as_bytes(), &sealed.0).ok();
-        let mut known = self.known();
-        for key in known.keys.iter().filter(|(cached_kdf, _)| *cached_kdf == kdf) {
-            if let Some(opened) = open(key) {
-                return Ok((key.clone(), opened));
+        let (kdf, ciphertext): (Kdf, Blob) = codec::decode("sealed file", body).map_err(|_| damaged())?;
+        let open = |key: &Key| siv::open("sealed file", &key.1, name.as_bytes(), &ciphertext.0).ok();
+        let mut cache = self.known();
+        for key in cache.keys.iter().filter(|(cached_kdf, _)| *cached_kdf == kdf) {
+            if let Some(plaintext) = open(key) {
+                return Ok((key.clone(), plaintext));
             }
         }
-        let now = known.passphrase(&self.directory)?;
+        let current = cache.passphrase(&self.directory)?;
         // An interrupted change of the passphrase has left some files under the new one.
-        let passphrases = [Some(now), known.next.clone()];
+        let passphrases = [Some(current), cache.next.clone()];
         for spelling in passphrases.iter().flatten().flat_map(Passphrase::spellings) {
             let key = (kdf.clone(), kdf.derive(spelling).map_err(io::Error::other)?);
-            if let Some(opened) = open(&key) {
-                known.keys.push(key.clone());
-                return Ok((key, opened));
+            if let Some(plaintext) = open(&key) {
+                cache.keys.push(key.clone());
+                return Ok((key, plaintext));
             }
         }
         Err(io::Error::other(format!(
@@ -193,18 +193,18 @@ fn is_set(variable: &str) -> bool {
 /// else from the terminal.
 fn ask(directory: &Path) -> io::Result<Passphrase> {
     let value = |variable| std::env::var_os(variable).unwrap_or_default();
-    let read = if is_set(PASSPHRASE_FILE) {
+    let content = if is_set(PASSPHRASE_FILE) {
         let path = value(PASSPHRASE_FILE);
         whole(Path::new(&path)).map_err(|error| about(&format!("cannot read {}", path.display()), &error))?
     } else if is_set(PASSPHRASE_COMMAND) {
         let failed =
             |error: &dyn fmt::Display| about(&format!("{PASSPHRASE_COMMAND} did not print a passphrase"), error);
-        let run = crate::os::shell(&value(PASSPHRASE_COMMAND)).stderr(Stdio::inherit()).output();
-        let run = run.map_err(|error| failed(&error))?;
-        if !run.status.success() {
-            return Err(failed(&run.status));
+        let output = crate::os::shell(&value(PASSPHRASE_COMMAND)).stderr(Stdio::inherit()).output();
+        let output = output.map_err(|error| failed(&error))?;
+        if !output.status.success() {
+            return Err(failed(&output.status));
         }
-        Zeroizing::new(run.stdout)
+        Zeroizing::new(output.stdout)
     } else if io::stdin().is_terminal() {
         let typed = rpassword::prompt_password(format!("Passphrase for {}: ", directory.display()))?;
         return Ok(Passphrase::new(&Zeroizing::new(typed)));
@@ -214,11 +214,11 @@ fn ask(directory: &Path) -> io::Result<Passphrase> {
              {PASSPHRASE_COMMAND}"
         )));
     };
-    let passphrase = Passphrase::from_file(&read).map_err(|error| about("cannot read the passphrase", &error))?;
+    let passphrase = Passphrase::from_file(&content).map_err(|error| about("cannot read the passphrase", &error))?;
     passphrase.ok_or_else(|| io::Error::other("the passphrase is empty"))
 }
 
-/// Reads a file, up to `BYTES_MAX`, into memory that is zeroed on drop.
+/// Reads a file, up to `FILE_BYTES_MAX`, into memory that is zeroed on drop.
 fn whole(path: &Path) -> io::Result<Zeroizing<Vec<u8>>> {
     let mut bytes = Zeroizing::new(Vec::new());
     std::fs::OpenOptions::new().read(true).open(path)?.take(BYTES_MAX).read_to_end(&mut bytes)?;

@@ -32,19 +32,19 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts a node, waits until it has printed a line that starts with each of `words`, and returns the rest of those
-    /// lines. With `keep`, the node outlives this process.
+    /// Starts a node, waits until it has printed a line that starts with each of `line_prefixes`, and returns the rest
+    /// of those lines. With `outlives_parent`, the node outlives this process.
     pub async fn start<const N: usize>(
         name: &str,
         config: &Path,
-        keep: bool,
-        words: [&str; N],
+        outlives_parent: bool,
+        line_prefixes: [&str; N],
     ) -> Result<(Self, [String; N]), CliError> {
         let log = config.with_extension("log");
-        let child = spawn(config, &log, keep)?;
-        let mut process = Self { name: name.into(), config: config.into(), log, keep, child };
-        let said = process.listen(words).await?;
-        Ok((process, said))
+        let child = spawn(config, &log, outlives_parent)?;
+        let mut process = Self { name: name.into(), config: config.into(), log, keep: outlives_parent, child };
+        let values = process.listen(line_prefixes).await?;
+        Ok((process, values))
     }
 
     /// Starts it again, after it was killed.
@@ -53,9 +53,9 @@ impl Process {
         self.listen(["listening on "]).await.map(drop)
     }
 
-    /// Reads the node's output until a line has started with each of `words`, and returns the rest of those lines. An
-    /// error shows the end of its log.
-    async fn listen<const N: usize>(&mut self, words: [&str; N]) -> Result<[String; N], CliError> {
+    /// Reads the node's output until a line has started with each of `line_prefixes`, and returns the rest of those
+    /// lines. An error shows the end of its log.
+    async fn listen<const N: usize>(&mut self, line_prefixes: [&str; N]) -> Result<[String; N], CliError> {
         let failed = |reason: &str| {
             let log = read_file(&self.log).unwrap_or_default();
             let lines: Vec<&str> = log.lines().collect();
@@ -65,20 +65,20 @@ impl Process {
         };
         let Some(stdout) = self.child.stdout.take() else { return Err(failed("has no output")) };
         let mut lines = BufReader::new(stdout).lines();
-        let mut found: [Option<String>; N] = std::array::from_fn(|_| None);
+        let mut values: [Option<String>; N] = std::array::from_fn(|_| None);
         let reading = async {
-            while found.iter().any(Option::is_none) {
+            while values.iter().any(Option::is_none) {
                 let Ok(Some(line)) = lines.next_line().await else { return false };
-                for (word, found) in words.iter().zip(&mut found) {
-                    if let Some(rest) = line.strip_prefix(word) {
-                        *found = Some(rest.trim().to_owned());
+                for (prefix, values) in line_prefixes.iter().zip(&mut values) {
+                    if let Some(rest) = line.strip_prefix(prefix) {
+                        *values = Some(rest.trim().to_owned());
                     }
                 }
             }
             true
         };
         match timeout(START_TIMEOUT, reading).await {
-            Ok(true) => Ok(found.map(Option::unwrap_or_default)),
+            Ok(true) => Ok(values.map(Option::unwrap_or_default)),
             Ok(false) => Err(failed("exited during startup")),
             Err(_) => Err(failed("did not start in time")),
         }
@@ -121,18 +121,18 @@ impl Process {
     }
 }
 
-fn spawn(config: &Path, log: &Path, keep: bool) -> Result<Child, CliError> {
+fn spawn(config: &Path, log: &Path, outlives_parent: bool) -> Result<Child, CliError> {
     let exe =
         std::env::current_exe().map_err(|error| CliError::internal(format!("cannot find this program: {error}")))?;
     let log =
         OpenOptions::new().create(true).append(true).open(log).map_err(|error| CliError::file("write", log, &error))?;
     let mut command = Command::new(&exe);
     command.args(["node", "run", "--config"]).arg(config);
-    if !keep {
+    if !outlives_parent {
         command.arg("--with-parent");
     }
     // In a group of its own, so that Ctrl-C reaches the parent, which then ends it.
-    let command = command.process_group(0).kill_on_drop(!keep).env_remove("NUTHATCH_LOG");
+    let command = command.process_group(0).kill_on_drop(!outlives_parent).env_remove("NUTHATCH_LOG");
     let spawned = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log).spawn();
     spawned.map_err(|error| CliError::file("run", &exe, &error))
 }

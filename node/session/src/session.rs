@@ -136,13 +136,13 @@ impl DataArgs {
 /// the meaning of `a/..` depends on whether `a` is a link.
 pub fn absolute(path: &Path) -> Result<PathBuf, CliError> {
     let refuse = |error| CliError::file("find", path, &error);
-    let whole = std::path::absolute(path).map_err(refuse)?;
-    if !whole.components().any(|part| part == Component::ParentDir) {
-        return Ok(whole);
+    let absolute_path = std::path::absolute(path).map_err(refuse)?;
+    if !absolute_path.components().any(|part| part == Component::ParentDir) {
+        return Ok(absolute_path);
     }
-    match (whole.parent(), whole.file_name()) {
+    match (absolute_path.parent(), absolute_path.file_name()) {
         (Some(directory), Some(name)) => Ok(directory.canonicalize().map_err(refuse)?.join(name)),
-        _ => whole.canonicalize().map_err(refuse),
+        _ => absolute_path.canonicalize().map_err(refuse),
     }
 }
 
@@ -167,8 +167,8 @@ impl OperatorSession {
     /// Opens a session in the operator's directory, runs `work`, and closes the session even if `work` fails.
     pub async fn with<T>(home: &HomeArgs, work: impl AsyncFnOnce(&Self) -> Result<T, CliError>) -> Result<T, CliError> {
         let session = Self::open(&home.path()?).await?;
-        let done = Box::pin(work(&session)).await;
-        session.close(done).await
+        let result = Box::pin(work(&session)).await;
+        session.close(result).await
     }
 
     /// Opens the operator's directory; connects when there is something to ask.
@@ -195,14 +195,14 @@ impl OperatorSession {
         self.real.env()
     }
 
-    /// Disconnects, saves the orchestrators' addresses, and returns `done`. An error in `done` takes precedence over a
-    /// failure to save.
-    pub async fn close<T>(self, done: Result<T, CliError>) -> Result<T, CliError> {
+    /// Disconnects, saves the orchestrators' addresses, and returns `result`. An error in `result` takes precedence
+    /// over a failure to save.
+    pub async fn close<T>(self, result: Result<T, CliError>) -> Result<T, CliError> {
         let disconnected = self.disconnect().await;
         self.real.close().await;
-        let done = done?;
+        let value = result?;
         disconnected?;
-        Ok(done)
+        Ok(value)
     }
 
     /// Closes the connection and saves the orchestrators' addresses, for a session that has several users.
@@ -259,13 +259,13 @@ impl ClientSession {
         self.real.env()
     }
 
-    /// Closes the client and its environment, and returns `done`. An error in `done` takes precedence over a failure to
-    /// close.
-    pub async fn close<T>(self, done: Result<T, CliError>) -> Result<T, CliError> {
+    /// Closes the client and its environment, and returns `result`. An error in `result` takes precedence over a
+    /// failure to close.
+    pub async fn close<T>(self, result: Result<T, CliError>) -> Result<T, CliError> {
         let closed = self.client.close().await;
         self.real.close().await;
-        let done = done?;
+        let value = result?;
         closed?;
-        Ok(done)
+        Ok(value)
     }
 }

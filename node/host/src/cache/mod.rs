@@ -224,9 +224,9 @@ impl Cache for PageCache {
         if nodes.lacks(id) {
             return None;
         }
-        let shared = nodes.clone();
+        let shared_nodes = nodes.clone();
         let id = *id;
-        run_blocking(&nodes.thread, move || shared.open()?.get(&id)).await.map(Bytes::from)
+        run_blocking(&nodes.thread, move || shared_nodes.open()?.get(&id)).await.map(Bytes::from)
     }
 
     fn insert_node(&self, id: [u8; 32], node: &[u8]) {

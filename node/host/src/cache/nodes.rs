@@ -100,7 +100,7 @@ impl NodeCache {
 }
 
 fn key(id: &[u8; 32]) -> u64 {
-    u64::from_le_bytes(std::array::from_fn(|at| id[at]))
+    u64::from_le_bytes(std::array::from_fn(|index| id[index]))
 }
 
 impl Generation {

@@ -52,9 +52,9 @@ impl UnnamedFile {
     /// Creates a file in the cache directory, or else in the system's directory for large temporary files.
     pub fn create(cache_directory: Option<&Path>) -> io::Result<Self> {
         // /tmp is often in memory.
-        let on_disk = (cfg!(unix) && std::env::var_os("TMPDIR").is_none()).then(|| PathBuf::from("/var/tmp"));
-        let mut preferred = cache_directory.map(PathBuf::from).into_iter().chain(on_disk);
-        match preferred.find_map(|directory| Self::create_in(directory).ok()) {
+        let var_tmp = (cfg!(unix) && std::env::var_os("TMPDIR").is_none()).then(|| PathBuf::from("/var/tmp"));
+        let mut preferred_directories = cache_directory.map(PathBuf::from).into_iter().chain(var_tmp);
+        match preferred_directories.find_map(|directory| Self::create_in(directory).ok()) {
             Some(file) => Ok(file),
             None => Self::create_in(std::env::temp_dir()),
         }

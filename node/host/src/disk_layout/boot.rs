@@ -33,18 +33,18 @@ impl Boot {
         let is_fat = |point: &&str| {
             mounts.iter().any(|(mount, _)| mount.point == Path::new(point) && mount.file_system == "vfat")
         };
-        let partition = if is_uefi { EFI_PARTITIONS.into_iter().find(is_fat) } else { None };
-        let on_disks = |program: &str| -> Vec<String> {
+        let efi_partition = if is_uefi { EFI_PARTITIONS.into_iter().find(is_fat) } else { None };
+        let install_on_disks = |program: &str| -> Vec<String> {
             disks.iter().map(|disk| format!("install_boot_code {program} {disk}")).collect()
         };
         let is_bios = !is_uefi && cfg!(any(target_arch = "x86", target_arch = "x86_64"));
 
-        let (loader, commands) = match partition {
-            Some(partition) if exists(&format!("{partition}/EFI/systemd")) => {
-                ("systemd-boot", vec![format!("in_new_system bootctl --esp-path={} install", quote(partition))])
+        let (loader, commands) = match efi_partition {
+            Some(efi_partition) if exists(&format!("{efi_partition}/EFI/systemd")) => {
+                ("systemd-boot", vec![format!("in_new_system bootctl --esp-path={} install", quote(efi_partition))])
             }
-            Some(partition) if exists("/boot/grub/grub.cfg") => {
-                ("GRUB", vec![format!("in_new_system grub-install --efi-directory={}", quote(partition))])
+            Some(efi_partition) if exists("/boot/grub/grub.cfg") => {
+                ("GRUB", vec![format!("in_new_system grub-install --efi-directory={}", quote(efi_partition))])
             }
             // Fedora and its relatives refuse `grub2-install` here. Their fallback loader adds the boot entry.
             // RHEL 8 has this directory too, but keeps `grub.cfg` on the EFI partition.
@@ -52,8 +52,8 @@ impl Boot {
                 "GRUB",
                 vec!["echo 'The restored EFI partition has the boot loader. Choose its disk in the firmware.'".into()],
             ),
-            None if is_bios && exists("/boot/grub/grub.cfg") => ("GRUB", on_disks("grub-install")),
-            None if is_bios && exists("/boot/grub2/grub.cfg") => ("GRUB", on_disks("grub2-install")),
+            None if is_bios && exists("/boot/grub/grub.cfg") => ("GRUB", install_on_disks("grub-install")),
+            None if is_bios && exists("/boot/grub2/grub.cfg") => ("GRUB", install_on_disks("grub2-install")),
             // The firmware reads this file and the kernel from the FAT partition, and needs no boot code.
             None if PI_PARTITIONS.iter().any(|point| is_fat(point) && exists(&format!("{point}/config.txt"))) => {
                 ("the firmware of a Raspberry Pi", Vec::new())

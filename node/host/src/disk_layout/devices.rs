@@ -60,9 +60,10 @@ pub fn list(machine: &dyn Machine) -> io::Result<Vec<Device>> {
             fields("lsblk", line, ' ')?.map(unescape);
         let parents = if parent.is_empty() { Vec::new() } else { vec![parent] };
         // A device has one line for each way that leads to it.
-        if let Some(known) = devices.iter_mut().find(|known| known.kernel_path == kernel_path) {
-            let new: Vec<String> = parents.into_iter().filter(|parent| !known.parents.contains(parent)).collect();
-            known.parents.extend(new);
+        if let Some(listed) = devices.iter_mut().find(|listed| listed.kernel_path == kernel_path) {
+            let new_parents: Vec<String> =
+                parents.into_iter().filter(|parent| !listed.parents.contains(parent)).collect();
+            listed.parents.extend(new_parents);
             continue;
         }
         let bytes = size("lsblk", &bytes)?;

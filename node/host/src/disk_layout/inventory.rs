@@ -42,9 +42,9 @@ impl Inventory {
         let mut oldest_first: Vec<&Mount> = self.mounts.values().collect();
         oldest_first.sort_by_key(|mount| (mount.point != Path::new("/"), mount.id));
         for mount in oldest_first {
-            let is_whole = Path::new("/").join(&mount.root) == Path::new(subvolume(mount).unwrap_or("/"));
+            let is_whole_volume = Path::new("/").join(&mount.root) == Path::new(subvolume(mount).unwrap_or("/"));
             if let Some(device) = self.device_of(mount)
-                && is_whole
+                && is_whole_volume
                 && seen.insert((&device.path, &mount.root))
             {
                 mounts.push((mount, device));
@@ -70,31 +70,31 @@ impl Inventory {
     /// The mounts without which a restore of the system would be incomplete.
     pub fn system_mounts(&self, sources: &[PathBuf]) -> Vec<(&Mount, &Device)> {
         // An image file is backed up as a file, and a RAM disk is made anew at each boot.
-        let is_real = |disk: &&Device| disk.kind == "disk" && !disk.path.starts_with("/dev/zram");
-        let belongs = |(mount, device): &(&Mount, &Device)| {
+        let is_real_disk = |disk: &&Device| disk.kind == "disk" && !disk.path.starts_with("/dev/zram");
+        let is_of_system = |(mount, device): &(&Mount, &Device)| {
             let is_root = mount.point == Path::new("/");
-            is_root || is_backed_up(&mount.point, sources) && self.disks_below(device).iter().all(is_real)
+            is_root || is_backed_up(&mount.point, sources) && self.disks_below(device).iter().all(is_real_disk)
         };
-        self.mounts().into_iter().filter(belongs).collect()
+        self.mounts().into_iter().filter(is_of_system).collect()
     }
 
     /// The disks that a device is built on, in the order of `lsblk`. For a logical volume, they include the disks of
     /// its whole volume group.
     pub fn disks_below<'a>(&'a self, top: &'a Device) -> Vec<&'a Device> {
-        let mut found = vec![top];
-        let mut next = 0;
-        while let Some(device) = found.get(next).copied() {
-            next += 1;
+        let mut stack = vec![top];
+        let mut next_index = 0;
+        while let Some(device) = stack.get(next_index).copied() {
+            next_index += 1;
             let members = self.group_of(device).map_or(&[][..], |(_, group)| &group.members);
             for lower in &self.devices {
                 let is_needed = device.parents.contains(&lower.kernel_path) || members.contains(&lower.uuid);
-                if is_needed && !found.iter().any(|known| known.path == lower.path) {
-                    found.push(lower);
+                if is_needed && !stack.iter().any(|stacked| stacked.path == lower.path) {
+                    stack.push(lower);
                 }
             }
         }
-        let is_found = |device: &&Device| found.iter().any(|known| known.path == device.path);
-        self.devices.iter().filter(|device| device.parents.is_empty()).filter(is_found).collect()
+        let is_in_stack = |device: &&Device| stack.iter().any(|stacked| stacked.path == device.path);
+        self.devices.iter().filter(|device| device.parents.is_empty()).filter(is_in_stack).collect()
     }
 
     /// The volume group of a physical volume.
@@ -109,8 +109,8 @@ impl Inventory {
 
     /// The device that holds `/boot`.
     pub fn boot_device(&self) -> Option<&Device> {
-        let holding = self.mounts().into_iter().rfind(|(mount, _)| Path::new("/boot").starts_with(&mount.point));
-        holding.map(|(_, device)| device)
+        let boot_mount = self.mounts().into_iter().rfind(|(mount, _)| Path::new("/boot").starts_with(&mount.point));
+        boot_mount.map(|(_, device)| device)
     }
 }
 

@@ -26,9 +26,9 @@ pub struct OtherMounts {
 }
 
 impl OtherMounts {
-    /// Collects the commands for each mount whose files a backup may hold, but which the script does not create. `own`
-    /// are the mounts that the script creates, or asks the user to create.
-    pub fn find(machine: &dyn Machine, inventory: &Inventory, own: &[&Mount], sources: &[PathBuf]) -> Self {
+    /// Collects the commands for each mount whose files a backup may hold, but which the script does not create.
+    /// `own_mounts` are the mounts that the script creates, or asks the user to create.
+    pub fn find(machine: &dyn Machine, inventory: &Inventory, own_mounts: &[&Mount], sources: &[PathBuf]) -> Self {
         let is_root_on_zfs =
             inventory.all_mounts().any(|mount| mount.point == Path::new("/") && mount.file_system == "zfs");
         let mut others = Self::default();
@@ -38,14 +38,14 @@ impl OtherMounts {
                 || mount.point.starts_with("/var/lib") && OF_CONTAINERS.contains(&mount.file_system.as_str());
             // The user lays out the datasets of such a system anew.
             let is_of_system = mount.point == Path::new("/") || is_root_on_zfs && mount.file_system == "zfs";
-            let holds_own = own.iter().any(|own| own.point.starts_with(&mount.point));
+            let holds_own = own_mounts.iter().any(|own| own.point.starts_with(&mount.point));
             // The script could only spell another name, which may belong to somebody else.
             let is_printable = mount.point.to_str() == Some(safe_path(&mount.point).as_str());
             if has_no_files || is_of_system || holds_own || !is_printable {
                 continue;
             }
             if is_backed_up(&mount.point, sources) {
-                others.add(machine, mount, bind_source(mount, own), sources);
+                others.add(machine, mount, bind_source(mount, own_mounts), sources);
             }
         }
         others
@@ -86,10 +86,11 @@ fn is_named(path: &Path, sources: &[PathBuf]) -> bool {
     sources.iter().any(|source| source.parent().is_some() && path.starts_with(source))
 }
 
-/// The mount of `own` that has the files of a bind mount, and their path in it.
-fn bind_source<'a>(mount: &Mount, own: &[&'a Mount]) -> Option<(&'a Mount, PathBuf)> {
-    let holding = own.iter().filter(|whole| whole.device == mount.device && mount.root.starts_with(&whole.root));
-    let whole = holding.max_by_key(|whole| whole.root.as_os_str().len())?;
+/// The mount of `own_mounts` that has the files of a bind mount, and their path in it.
+fn bind_source<'a>(mount: &Mount, own_mounts: &[&'a Mount]) -> Option<(&'a Mount, PathBuf)> {
+    let containing_mounts =
+        own_mounts.iter().filter(|whole| whole.device == mount.device && mount.root.starts_with(&whole.root));
+    let whole = containing_mounts.max_by_key(|whole| whole.root.as_os_str().len())?;
     let below = mount.root.strip_prefix(&whole.root).ok()?;
     Some((whole, whole.point.components().chain(below.components()).collect()))
 }

@@ -29,8 +29,8 @@ pub fn quote(text: &str) -> String {
 
 /// Returns the text of the whole script for this machine. It writes no file.
 pub fn write(machine: &dyn Machine, inventory: &Inventory, sources: &[PathBuf]) -> io::Result<String> {
-    let needed = inventory.system_mounts(sources);
-    let disks = disks_of(inventory, &needed);
+    let system_mounts = inventory.system_mounts(sources);
+    let disks = disks_of(inventory, &system_mounts);
     let mut steps = Steps::new(machine, inventory);
     for (index, disk) in disks.iter().enumerate() {
         steps.add_disk(disk, &disk_variable(index))?;
@@ -46,27 +46,27 @@ pub fn write(machine: &dyn Machine, inventory: &Inventory, sources: &[PathBuf]) 
             own_mounts.push(mount);
         }
     }
-    own_mounts.extend(needed.iter().map(|(mount, _)| *mount));
+    own_mounts.extend(system_mounts.iter().map(|(mount, _)| *mount));
     let other_mounts = OtherMounts::find(machine, inventory, &own_mounts, sources);
 
     // Even a layout that is not understood needs a disk for its boot loader.
-    let count = disks.len().max(1);
+    let disk_count = disks.len().max(1);
     let boot = Boot::find(machine, inventory, &boot_disk_variables(inventory, &disks));
     let mut last_commands = boot.commands.clone();
     last_commands.extend(steps.encrypted.iter().map(|(name, device)| format!("add_key_file {name} {device}")));
 
     let firmware = if boot.is_uefi { "UEFI" } else { "BIOS" };
     Ok([
-        head(inventory, &disks, count),
-        format!("# The boot loader was {}.\nfirmware={firmware}\ndisks={count}\n", boot.loader),
-        function("check_layout", &layout_checks(&needed, &steps)),
+        head(inventory, &disks, disk_count),
+        format!("# The boot loader was {}.\nfirmware={firmware}\ndisks={disk_count}\n", boot.loader),
+        function("check_layout", &layout_checks(&system_mounts, &steps)),
         function("create_layout", &steps.commands),
         function("mount_layout", &mount_commands),
         function("make_bootable", &last_commands),
         function("prepare_other_mounts", &other_mounts.before),
         function("explain_other_mounts", &other_mounts.after),
         function("lasting_name", &lasting_names::commands(machine, inventory)),
-        function("check_boot_devices", &boot_device_checks(&needed)),
+        function("check_boot_devices", &boot_device_checks(&system_mounts)),
         COMMON.join("\n"),
     ]
     .join("\n"))
@@ -76,7 +76,7 @@ pub fn write(machine: &dyn Machine, inventory: &Inventory, sources: &[PathBuf]) 
 fn disks_of<'a>(inventory: &'a Inventory, mounts: &[(&Mount, &'a Device)]) -> Vec<&'a Device> {
     let mut disks: Vec<&Device> = Vec::new();
     for disk in mounts.iter().flat_map(|(_, device)| inventory.disks_below(device)) {
-        if !disks.iter().any(|known| known.path == disk.path) {
+        if !disks.iter().any(|listed| listed.path == disk.path) {
             disks.push(disk);
         }
     }
@@ -89,12 +89,12 @@ fn disk_variable(index: usize) -> String {
 }
 
 /// The commands that check whether the script can create the needed mounts.
-fn layout_checks(needed: &[(&Mount, &Device)], steps: &Steps<'_>) -> Vec<String> {
+fn layout_checks(system_mounts: &[(&Mount, &Device)], steps: &Steps<'_>) -> Vec<String> {
     let mut checks = Vec::new();
-    if !needed.iter().any(|(mount, _)| mount.point == Path::new("/")) {
+    if !system_mounts.iter().any(|(mount, _)| mount.point == Path::new("/")) {
         checks.push("unsupported /".to_owned());
     }
-    for (mount, device) in needed {
+    for (mount, device) in system_mounts {
         if !steps.file_systems.contains_key(device.path.as_str()) {
             checks.push(format!("unsupported {}", quote(&safe_path(&mount.point))));
         }
@@ -123,9 +123,9 @@ fn boot_disk_variables(inventory: &Inventory, disks: &[&Device]) -> Vec<String> 
     variables
 }
 
-/// The opening comment of the script: its usage with `count` disk arguments, and a table of the block devices.
-fn head(inventory: &Inventory, disks: &[&Device], count: usize) -> String {
-    let arguments: Vec<String> = (1..=count).map(|number| format!("DISK{number}")).collect();
+/// The opening comment of the script: its usage with `disk_count` disk arguments, and a table of the block devices.
+fn head(inventory: &Inventory, disks: &[&Device], disk_count: usize) -> String {
+    let arguments: Vec<String> = (1..=disk_count).map(|number| format!("DISK{number}")).collect();
     let mut lines = vec![
         "Restores this system onto blank disks. Nuthatch updates this file before each backup of /, and never runs it."
             .into(),
@@ -145,8 +145,8 @@ fn head(inventory: &Inventory, disks: &[&Device], count: usize) -> String {
     for device in inventory.devices.iter().filter(is_listed) {
         let parents = inventory.devices.iter().filter(|lower| device.parents.contains(&lower.kernel_path));
         let parents: Vec<&str> = parents.map(|parent| parent.path.as_str()).collect();
-        let own = mounts.iter().filter(|(_, mounted)| mounted.path == device.path);
-        let points: Vec<String> = own.map(|(mount, _)| safe_path(&mount.point)).collect();
+        let device_mounts = mounts.iter().filter(|(_, mounted)| mounted.path == device.path);
+        let points: Vec<String> = device_mounts.map(|(mount, _)| safe_path(&mount.point)).collect();
         let size = human::bytes(device.bytes);
         let cells =
             [&device.path, &device.kind, &parents.join(","), &size, &device.format, &device.uuid, &points.join(" ")];
@@ -161,11 +161,11 @@ fn head(inventory: &Inventory, disks: &[&Device], count: usize) -> String {
 /// The commands that notice if a layout of the user's own gives `/` or `/boot` another UUID.
 fn boot_device_checks(mounts: &[(&Mount, &Device)]) -> Vec<String> {
     let is_needed_early = |point: &Path| ["/", "/boot"].map(Path::new).contains(&point);
-    let early = mounts.iter().filter(|(mount, device)| is_needed_early(&mount.point) && !device.uuid.is_empty());
+    let boot_mounts = mounts.iter().filter(|(mount, device)| is_needed_early(&mount.point) && !device.uuid.is_empty());
     let check = |(mount, device): &(&Mount, &Device)| {
         format!("check_boot_device {} {}", safe_path(&mount.point), quote(&device.uuid))
     };
-    early.map(check).collect()
+    boot_mounts.map(check).collect()
 }
 
 fn mount_command(mount: &Mount, device: &str) -> String {

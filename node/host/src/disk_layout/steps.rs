@@ -50,27 +50,27 @@ impl<'a> Steps<'a> {
         }
     }
 
-    /// Adds the steps for a disk and all that is on it. `new` is the shell word for its replacement.
-    pub fn add_disk(&mut self, disk: &'a Device, new: &str) -> io::Result<()> {
+    /// Adds the steps for a disk and all that is on it. `new_device` is the shell word for its replacement.
+    pub fn add_disk(&mut self, disk: &'a Device, new_device: &str) -> io::Result<()> {
         let partitions = self.inventory.children(disk, "part");
         if partitions.is_empty() {
-            self.checks.push(format!("check_disk {new} {} {}", disk.bytes, disk.sector_bytes));
-            return self.add_content(disk, new);
+            self.checks.push(format!("check_disk {new_device} {} {}", disk.bytes, disk.sector_bytes));
+            return self.add_content(disk, new_device);
         }
 
         let dump = self.machine.output("sfdisk", &["--dump", &disk.path])?;
-        let needed = table_bytes(&dump, disk.sector_bytes);
-        self.checks.push(format!("check_disk {new} {needed} {}", disk.sector_bytes));
+        let needed_bytes = table_bytes(&dump, disk.sector_bytes);
+        self.checks.push(format!("check_disk {new_device} {needed_bytes} {}", disk.sector_bytes));
         // Without `last-lba`, the table also fits a disk of another size. No line with a colon ends the document.
         let is_kept =
             |line: &&str| line.contains(':') && !line.starts_with("last-lba:") && !line.starts_with("device:");
         let table: Vec<_> = dump.lines().filter(is_kept).map(safe).collect();
-        self.run("sfdisk", format!("--quiet --wipe-partitions always {new} <<'END'\n{}\nEND", table.join("\n")));
-        self.commands.push(format!("await_partitions {new}"));
+        self.run("sfdisk", format!("--quiet --wipe-partitions always {new_device} <<'END'\n{}\nEND", table.join("\n")));
+        self.commands.push(format!("await_partitions {new_device}"));
 
         for partition in partitions {
             let number = partition.path.rsplit(|char: char| !char.is_ascii_digit()).next().unwrap_or_default();
-            self.add_content(partition, &format!("\"$(partition {new} {number})\""))?;
+            self.add_content(partition, &format!("\"$(partition {new_device} {number})\""))?;
         }
         Ok(())
     }
@@ -84,61 +84,62 @@ impl<'a> Steps<'a> {
         self.commands.push(format!("# {}", safe(text)));
     }
 
-    /// Adds the steps that recreate the content of `old` (a LUKS volume, a physical volume or a file system) on `new`,
-    /// which is a shell word. For a format that is not supported, the script gets only a comment.
-    fn add_content(&mut self, old: &'a Device, new: &str) -> io::Result<()> {
-        let spans_several_devices = || self.inventory.devices.iter().filter(|other| other.uuid == old.uuid).count() > 1;
-        match old.format.as_str() {
+    /// Adds the steps that recreate the content of `old_device` (a LUKS volume, a physical volume or a file system) on
+    /// `new_device`, which is a shell word. For a format that is not supported, the script gets only a comment.
+    fn add_content(&mut self, old_device: &'a Device, new_device: &str) -> io::Result<()> {
+        let spans_several_devices =
+            || self.inventory.devices.iter().filter(|other| other.uuid == old_device.uuid).count() > 1;
+        match old_device.format.as_str() {
             "" => {}
-            "crypto_LUKS" => self.add_luks(old, new)?,
-            "LVM2_member" => self.add_physical_volume(old, new)?,
+            "crypto_LUKS" => self.add_luks(old_device, new_device)?,
+            "LVM2_member" => self.add_physical_volume(old_device, new_device)?,
             "btrfs" if spans_several_devices() => {
-                self.note(&format!("{} is left empty: its Btrfs has several devices.", old.path))
+                self.note(&format!("{} is left empty: its Btrfs has several devices.", old_device.path))
             }
-            "btrfs" | "ext2" | "ext3" | "ext4" | "swap" | "vfat" | "xfs" if !old.uuid.is_empty() => {
-                self.add_file_system(old, new);
-                self.add_subvolumes(old, new)?;
+            "btrfs" | "ext2" | "ext3" | "ext4" | "swap" | "vfat" | "xfs" if !old_device.uuid.is_empty() => {
+                self.add_file_system(old_device, new_device);
+                self.add_subvolumes(old_device, new_device)?;
             }
-            format => self.note(&format!("{} is left empty: it held {format}.", old.path)),
+            format => self.note(&format!("{} is left empty: it held {format}.", old_device.path)),
         }
         Ok(())
     }
 
-    fn add_file_system(&mut self, old: &'a Device, new: &str) {
-        let uuid = quote(&old.uuid);
-        let options = match old.format.as_str() {
-            "vfat" if old.bytes >= FAT32_BYTES_MIN => format!("-F 32 -i {}", uuid.replace('-', "")),
+    fn add_file_system(&mut self, old_device: &'a Device, new_device: &str) {
+        let uuid = quote(&old_device.uuid);
+        let options = match old_device.format.as_str() {
+            "vfat" if old_device.bytes >= FAT32_BYTES_MIN => format!("-F 32 -i {}", uuid.replace('-', "")),
             "vfat" => format!("-i {}", uuid.replace('-', "")),
             "xfs" => format!("-q -f -m uuid={uuid}"),
             "btrfs" => format!("-q -f -U {uuid}"),
             "swap" => format!("-U {uuid}"),
             _ => format!("-q -F -U {uuid}"),
         };
-        let label = match old.format.as_str() {
-            _ if old.label.is_empty() => String::new(),
-            "vfat" => format!(" -n {}", quote(&old.label)),
-            _ => format!(" -L {}", quote(&old.label)),
+        let label = match old_device.format.as_str() {
+            _ if old_device.label.is_empty() => String::new(),
+            "vfat" => format!(" -n {}", quote(&old_device.label)),
+            _ => format!(" -L {}", quote(&old_device.label)),
         };
-        let program = if old.format == "swap" { "mkswap".into() } else { format!("mkfs.{}", old.format) };
-        self.run(&program, format!("{options}{label} {new}"));
-        self.file_systems.insert(&old.path, new.into());
+        let program = if old_device.format == "swap" { "mkswap".into() } else { format!("mkfs.{}", old_device.format) };
+        self.run(&program, format!("{options}{label} {new_device}"));
+        self.file_systems.insert(&old_device.path, new_device.into());
     }
 
     /// Creates the mounted subvolumes of a Btrfs. SUSE's boot loader and `/etc/fstab` rely on the default one.
-    fn add_subvolumes(&mut self, old: &Device, new: &str) -> io::Result<()> {
+    fn add_subvolumes(&mut self, old_device: &Device, new_device: &str) -> io::Result<()> {
         let mounts = self.inventory.mounts();
-        let own = mounts.iter().filter(|(_, device)| device.path == old.path);
+        let device_mounts = mounts.iter().filter(|(_, device)| device.path == old_device.path);
         let mut subvolumes: BTreeMap<&str, &Mount> =
-            own.filter_map(|(mount, _)| Some((subvolume(mount)?, *mount))).collect();
+            device_mounts.filter_map(|(mount, _)| Some((subvolume(mount)?, *mount))).collect();
         subvolumes.remove("/");
         let Some(mount) = subvolumes.values().next() else { return Ok(()) };
-        let default = self.default_subvolume_id(mount)?;
+        let default_id = self.default_subvolume_id(mount)?;
 
         self.programs.insert("btrfs".into());
-        self.commands.extend(subvolumes.keys().map(|path| format!("create_subvolume {new} {}", quote(path))));
-        let is_default = |mount: &Mount| default.is_some() && subvolume_id(mount) == default.as_deref();
+        self.commands.extend(subvolumes.keys().map(|path| format!("create_subvolume {new_device} {}", quote(path))));
+        let is_default = |mount: &Mount| default_id.is_some() && subvolume_id(mount) == default_id.as_deref();
         if let Some((path, _)) = subvolumes.iter().find(|(_, mount)| is_default(mount)) {
-            self.commands.push(format!("set_default_subvolume {new} {}", quote(path)));
+            self.commands.push(format!("set_default_subvolume {new_device} {}", quote(path)));
         }
         Ok(())
     }
@@ -154,28 +155,29 @@ impl<'a> Steps<'a> {
 
     /// Recreates a LUKS volume and its content. The volume gets a new key, because a saved header would let a reader of
     /// the backup attack the passphrase.
-    fn add_luks(&mut self, old: &'a Device, new: &str) -> io::Result<()> {
-        let Some(opened) = self.inventory.children(old, "crypt").pop() else {
-            self.note(&format!("{} is left empty: it held a LUKS volume that was not open.", old.path));
+    fn add_luks(&mut self, old_device: &'a Device, new_device: &str) -> io::Result<()> {
+        let Some(mapped_device) = self.inventory.children(old_device, "crypt").pop() else {
+            self.note(&format!("{} is left empty: it held a LUKS volume that was not open.", old_device.path));
             return Ok(());
         };
-        let mapping = self.machine.read(&Path::new("/sys/dev/block").join(&opened.number).join("dm/uuid"))?;
-        let version = if mapping.starts_with(b"CRYPT-LUKS1") { "luks1" } else { "luks2" };
+        let mapping_uuid =
+            self.machine.read(&Path::new("/sys/dev/block").join(&mapped_device.number).join("dm/uuid"))?;
+        let version = if mapping_uuid.starts_with(b"CRYPT-LUKS1") { "luks1" } else { "luks2" };
         // With the same offset, the volume has its old size.
-        let offset = old.bytes.saturating_sub(opened.bytes) / 512;
-        let is_opened_by_grub = self.inventory.boot_device().is_some_and(|boot| self.is_built_on(boot, opened));
-        let derivation = if is_opened_by_grub { " --pbkdf pbkdf2" } else { "" };
-        let name = quote(opened.path.rsplit('/').next().unwrap_or_default());
+        let offset = old_device.bytes.saturating_sub(mapped_device.bytes) / 512;
+        let is_opened_by_grub = self.inventory.boot_device().is_some_and(|boot| self.is_built_on(boot, mapped_device));
+        let pbkdf_option = if is_opened_by_grub { " --pbkdf pbkdf2" } else { "" };
+        let name = quote(mapped_device.path.rsplit('/').next().unwrap_or_default());
 
         self.commands.push(format!("echo 'Choose a passphrase for the encrypted volume' {name}"));
-        let uuid = quote(&old.uuid);
+        let uuid = quote(&old_device.uuid);
         self.run(
             "cryptsetup",
-            format!("luksFormat --type {version} --offset {offset} --uuid {uuid}{derivation} {new}"),
+            format!("luksFormat --type {version} --offset {offset} --uuid {uuid}{pbkdf_option} {new_device}"),
         );
-        self.run("cryptsetup", format!("open {new} {name}"));
-        self.encrypted.push((name, new.into()));
-        self.add_content(opened, &quote(&opened.path))
+        self.run("cryptsetup", format!("open {new_device} {name}"));
+        self.encrypted.push((name, new_device.into()));
+        self.add_content(mapped_device, &quote(&mapped_device.path))
     }
 
     /// Whether `upper` is `lower` or is stacked on it. The kernel allows no cycle among block devices, so the recursion
@@ -187,11 +189,11 @@ impl<'a> Steps<'a> {
 
     /// Recreates a physical volume. Once all members of its volume group exist, it also recreates the group and its
     /// logical volumes.
-    fn add_physical_volume(&mut self, old: &'a Device, new: &str) -> io::Result<()> {
+    fn add_physical_volume(&mut self, old_device: &'a Device, new_device: &str) -> io::Result<()> {
         let inventory = self.inventory;
-        self.run("pvcreate", format!("--yes --norestorefile --uuid {} {new}", quote(&old.uuid)));
-        self.physical_volumes.insert(&old.uuid, new.into());
-        let Some((name, group)) = inventory.group_of(old) else { return Ok(()) };
+        self.run("pvcreate", format!("--yes --norestorefile --uuid {} {new_device}", quote(&old_device.uuid)));
+        self.physical_volumes.insert(&old_device.uuid, new_device.into());
+        let Some((name, group)) = inventory.group_of(old_device) else { return Ok(()) };
         // The group is created together with its last member.
         let members = group.members.iter().map(|uuid| self.physical_volumes.get(uuid.as_str()).cloned());
         let Some(members) = members.collect::<Option<Vec<String>>>() else { return Ok(()) };
@@ -214,11 +216,11 @@ impl<'a> Steps<'a> {
 
     fn add_logical_volume(&mut self, volume: &LogicalVolume) -> io::Result<()> {
         let path = format!("/dev/{}/{}", volume.group, volume.name);
-        let has = |word: &str| volume.layout.split(',').any(|part| part == word);
+        let has_layout = |word: &str| volume.layout.split(',').any(|part| part == word);
         let bytes = volume.bytes;
-        let size = if has("thin") && has("pool") {
+        let size_options = if has_layout("thin") && has_layout("pool") {
             format!("--type thin-pool --size {bytes}b")
-        } else if has("thin") {
+        } else if has_layout("thin") {
             format!("--thinpool {} --virtualsize {bytes}b", quote(&volume.pool))
         } else {
             if volume.layout != "linear" {
@@ -226,10 +228,10 @@ impl<'a> Steps<'a> {
             }
             format!("--size {bytes}b")
         };
-        self.run("lvcreate", format!("--yes {size} --name {} {}", quote(&volume.name), quote(&volume.group)));
+        self.run("lvcreate", format!("--yes {size_options} --name {} {}", quote(&volume.name), quote(&volume.group)));
         let inventory = self.inventory;
         match inventory.devices.iter().find(|device| device.path == volume.path) {
-            Some(device) if !has("pool") => self.add_content(device, &quote(&path)),
+            Some(device) if !has_layout("pool") => self.add_content(device, &quote(&path)),
             _ => Ok(()),
         }
     }

@@ -58,18 +58,18 @@ impl Inode<'_> {
         let owner_result = wanted.owner.map_or(Ok(()), |owner| self.set_owner(owner));
         let has_invalid_id = wanted.owner.is_some_and(|(uid, gid)| uid == NO_ID || gid == NO_ID);
         let before = self.try_group(wanted.group)?;
-        let fitted = wanted.for_group(before.st_gid);
+        let for_actual_group = wanted.for_group(before.st_gid);
 
         // The times precede the ACL and the mode, which remove the mark of an unfinished entry.
         let times = times_of(wanted, &before);
         let times_result = self.set_times(&times);
         let flags_result = if wanted.flags == 0 { Ok(()) } else { self.set_flags(wanted.flags) };
-        let xattrs_result = xattrs::write(self, wanted.kind, &fitted.xattrs, &mut unsupported);
+        let xattrs_result = xattrs::write(self, wanted.kind, &for_actual_group.xattrs, &mut unsupported);
 
         // The mode follows the ACL, and agrees with it.
         let acl_may_have_failed = xattrs_result.is_err() || unsupported.limitations.contains(&Limitation::AccessList);
         let is_acl_missing = acl_may_have_failed && access_list(&self.xattrs().unwrap_or_default()).is_none();
-        let mut mode = if is_acl_missing { fitted.mode_without_access_list() } else { fitted.mode };
+        let mut mode = if is_acl_missing { for_actual_group.mode_without_access_list() } else { for_actual_group.mode };
         if owner_result.is_err() || has_invalid_id {
             mode &= !SET_IDS;
         }
@@ -86,7 +86,7 @@ impl Inode<'_> {
         // Some file systems report success for a change that they ignore, so only the result counts.
         let mut after = stat::of(self.fd())?;
         // Where extended attributes are streams, as on SMB, writing one changes the time.
-        if after.mtime != wanted.mtime && !fitted.xattrs.is_empty() && self.set_times(&times).is_ok() {
+        if after.mtime != wanted.mtime && !for_actual_group.xattrs.is_empty() && self.set_times(&times).is_ok() {
             after = stat::of(self.fd())?;
         }
         if owner_result.is_err() {
@@ -96,7 +96,7 @@ impl Inode<'_> {
         let compared_bits = if mode_result.is_ok() { 0o777 } else { 0o7777 };
         if has_mode && after.mode & compared_bits != mode & compared_bits {
             unsupported.limitations.push(Limitation::Mode);
-        } else if *fitted != *wanted {
+        } else if *for_actual_group != *wanted {
             unsupported.limitations.push(Limitation::GroupAccess);
         }
         if after.mtime.secs.abs_diff(wanted.mtime.secs) > TIME_STEP_SECS {
@@ -124,10 +124,10 @@ impl Inode<'_> {
 
     /// Sets the group if this user may, and returns the resulting state.
     fn try_group(&self, group: Option<u32>) -> rustix::io::Result<Stat> {
-        let found = rustix::fs::fstat(self.fd())?;
-        let other = group.filter(|gid| ![found.st_gid, NO_ID].contains(gid));
-        let is_changed = other.is_some_and(|gid| self.chown(None, Some(Gid::from_raw(gid))).is_ok());
-        if is_changed { rustix::fs::fstat(self.fd()) } else { Ok(found) }
+        let current = rustix::fs::fstat(self.fd())?;
+        let new_group = group.filter(|gid| ![current.st_gid, NO_ID].contains(gid));
+        let is_changed = new_group.is_some_and(|gid| self.chown(None, Some(Gid::from_raw(gid))).is_ok());
+        if is_changed { rustix::fs::fstat(self.fd()) } else { Ok(current) }
     }
 
     fn set_owner(&self, (uid, gid): (u32, u32)) -> rustix::io::Result<()> {
@@ -168,8 +168,8 @@ impl Inode<'_> {
     }
 
     pub(super) fn allow_owner_write(&self) -> rustix::io::Result<()> {
-        let found = rustix::fs::fstat(self.fd())?;
-        self.chmod(Mode::from_raw_mode(found.st_mode) | Mode::WUSR)
+        let current = rustix::fs::fstat(self.fd())?;
+        self.chmod(Mode::from_raw_mode(current.st_mode) | Mode::WUSR)
     }
 
     fn set_times(&self, times: &Timestamps) -> rustix::io::Result<()> {
@@ -214,10 +214,10 @@ fn reopen(fd: BorrowedFd<'_>) -> rustix::io::Result<OwnedFd> {
 }
 
 /// Refuses attributes of a different file type.
-pub fn expect(found: Kind, wanted: &Attributes) -> io::Result<()> {
-    if found == wanted.kind {
+pub fn expect(actual_kind: Kind, wanted: &Attributes) -> io::Result<()> {
+    if actual_kind == wanted.kind {
         return Ok(());
     }
-    let reason = format!("there is a {found:?} where a {:?} was expected", wanted.kind);
+    let reason = format!("there is a {actual_kind:?} where a {:?} was expected", wanted.kind);
     Err(io::Error::new(io::ErrorKind::InvalidInput, reason))
 }

@@ -118,15 +118,15 @@ impl HostDevice {
     /// Opens a device exclusively. Linux refuses that while the device or one of its partitions is mounted, in any
     /// namespace, or is used for swap, RAID, LVM or encryption.
     pub fn open(directory: BorrowedFd<'_>, name: Name<'_>) -> io::Result<Self> {
-        let found = stat::at(directory, name.as_os())?;
-        if found.kind != Kind::BlockDevice {
+        let before_open = stat::at(directory, name.as_os())?;
+        if before_open.kind != Kind::BlockDevice {
             return Err(refusal());
         }
 
         let flags = OFlags::WRONLY | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::NOCTTY | OFlags::CLOEXEC;
         let device = rustix::fs::openat(directory, name.as_os(), flags, Mode::empty())?;
-        let opened = stat::of(&device)?;
-        if (opened.kind, opened.rdev) != (found.kind, found.rdev) {
+        let after_open = stat::of(&device)?;
+        if (after_open.kind, after_open.rdev) != (before_open.kind, before_open.rdev) {
             return Err(refusal());
         }
 

@@ -43,7 +43,8 @@ fn host_root() -> Option<PathBuf> {
 
 /// Whether this process reads a host's files, also in a volume, without seeing the memory maps of the host's processes.
 pub fn hides_host_processes() -> bool {
-    let shares_process_ids = || fs::metadata("/proc/self/ns/pid").is_ok_and(|found| found.ino() == HOST_PID_NAMESPACE);
+    let shares_process_ids =
+        || fs::metadata("/proc/self/ns/pid").is_ok_and(|metadata| metadata.ino() == HOST_PID_NAMESPACE);
     let may_read_maps = || fs::OpenOptions::new().read(true).open("/proc/1/maps").is_ok();
     host_root().is_some() && !(shares_process_ids() && may_read_maps())
 }
@@ -86,7 +87,7 @@ pub fn outside(data_dir: &Path, sources: &[PathBuf]) -> Option<Arc<dyn Files>> {
 
 /// Whether a path lies in a file system that was mounted into the container, apart from its temporary directories.
 fn is_on_volume(path: &Path) -> bool {
-    let device = |path: &Path| fs::metadata(path).ok().filter(fs::Metadata::is_dir).map(|found| found.dev());
+    let device = |path: &Path| fs::metadata(path).ok().filter(fs::Metadata::is_dir).map(|metadata| metadata.dev());
     let is_temporary = ["/tmp", "/var/tmp", "/run"].iter().any(|directory| path.starts_with(directory));
     !is_temporary && path.ancestors().find_map(device) != device(Path::new("/"))
 }
@@ -108,9 +109,9 @@ impl Outside {
     }
 
     /// The names in the host's `/etc/passwd` or `/etc/group`, by their ids. Without the file, a snapshot has only ids.
-    fn accounts(&self, list: &str) -> BTreeMap<u32, OsString> {
+    fn accounts(&self, list_path: &str) -> BTreeMap<u32, OsString> {
         let mut text = Vec::new();
-        if let Ok(file) = self.open(Path::new(list), OFlags::NONBLOCK) {
+        if let Ok(file) = self.open(Path::new(list_path), OFlags::NONBLOCK) {
             let _ = fs::File::from(file).take(ACCOUNTS_BYTES_MAX).read_to_end(&mut text);
         }
         let account = |line: &[u8]| {

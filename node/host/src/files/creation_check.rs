@@ -17,27 +17,27 @@ use super::{
 const OTHERS_WRITE: u32 = 0o022;
 
 /// Whether somebody else may change names in a directory.
-pub fn is_shared(at: &Descriptor) -> io::Result<bool> {
-    let found = stat::of(at.fd())?;
-    Ok(found.uid != rustix::process::geteuid().as_raw() || found.mode & OTHERS_WRITE != 0)
+pub fn is_shared(parent: &Descriptor) -> io::Result<bool> {
+    let metadata = stat::of(parent.fd())?;
+    Ok(metadata.uid != rustix::process::geteuid().as_raw() || metadata.mode & OTHERS_WRITE != 0)
 }
 
 /// Whether an entry has the owner that this process's new files get in the directory.
-pub fn is_ours(at: &Descriptor, found: &Metadata) -> bool {
+pub fn is_ours(parent: &Descriptor, metadata: &Metadata) -> bool {
     // Some file systems give everything to one owner.
-    found.uid == rustix::process::geteuid().as_raw() || system::assigns_owner(at.fd(), found.uid)
+    metadata.uid == rustix::process::geteuid().as_raw() || system::assigns_owner(parent.fd(), metadata.uid)
 }
 
 /// Returns a handle to a newly created entry, after checking that it was not swapped.
-pub fn made(at: &Descriptor, name: Name<'_>, kind: Kind, rdev: u64) -> io::Result<HostHandle> {
-    let held = HostHandle::new(at.fd(), name)?;
-    if is_shared(at)? {
-        let found = held.metadata()?;
-        if (found.kind, found.rdev, found.links) != (kind, rdev, 1) || !is_ours(at, &found) {
+pub fn made(parent: &Descriptor, name: Name<'_>, kind: Kind, rdev: u64) -> io::Result<HostHandle> {
+    let handle = HostHandle::new(parent.fd(), name)?;
+    if is_shared(parent)? {
+        let metadata = handle.metadata()?;
+        if (metadata.kind, metadata.rdev, metadata.links) != (kind, rdev, 1) || !is_ours(parent, &metadata) {
             return Err(replaced());
         }
     }
-    Ok(held)
+    Ok(handle)
 }
 
 /// The error for a swapped entry.

@@ -40,9 +40,9 @@ pub struct Descriptor {
 }
 
 impl Descriptor {
-    pub fn new(fd: OwnedFd, only_points: bool, all: Arc<Descriptors>) -> Arc<Self> {
-        all.count.fetch_add(1, Ordering::Relaxed);
-        Arc::new(Self { fd, only_points, all })
+    pub fn new(fd: OwnedFd, is_path_only: bool, open_directories: Arc<Descriptors>) -> Arc<Self> {
+        open_directories.count.fetch_add(1, Ordering::Relaxed);
+        Arc::new(Self { fd, only_points: is_path_only, all: open_directories })
     }
 
     pub fn fd(&self) -> BorrowedFd<'_> {
@@ -69,8 +69,8 @@ impl Descriptors {
         Self::new((limit / SHARE).min(OPEN_MAX) as usize)
     }
 
-    fn new(most: usize) -> Self {
-        Self { most, count: AtomicUsize::new(0), open: Mutex::default() }
+    fn new(count_max: usize) -> Self {
+        Self { most: count_max, count: AtomicUsize::new(0), open: Mutex::default() }
     }
 
     /// Registers an open directory. Above the limit, closes the oldest ones not recently used (second chance).

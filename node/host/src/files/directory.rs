@@ -74,18 +74,18 @@ impl Identity {
 
 impl Opened {
     fn new(
-        above: Option<(Arc<Self>, OsString)>,
+        parent_link: Option<(Arc<Self>, OsString)>,
         (fd, is_path_only): (OwnedFd, bool),
-        all: Arc<Descriptors>,
+        open_directories: Arc<Descriptors>,
     ) -> Arc<Self> {
-        let descriptor = Descriptor::new(fd, is_path_only, all.clone());
-        let can_be_closed = above.is_some();
+        let descriptor = Descriptor::new(fd, is_path_only, open_directories.clone());
+        let can_be_closed = parent_link.is_some();
         let opened = Arc::new(Self {
-            above,
+            above: parent_link,
             descriptor: Mutex::new(Slot::Open(descriptor)),
             used: AtomicBool::new(true),
             listing: Mutex::default(),
-            all,
+            all: open_directories,
         });
         if can_be_closed {
             opened.all.add(&opened);
@@ -116,9 +116,9 @@ impl Opened {
             if let Slot::Open(descriptor) = &*lock(&directory.descriptor) {
                 break descriptor.clone();
             }
-            let Some((above, name)) = &directory.above else { return Err(moved()) };
+            let Some((parent_link, name)) = &directory.above else { return Err(moved()) };
             closed.push((directory, name));
-            directory = above;
+            directory = parent_link;
         };
         while let Some((directory, name)) = closed.pop() {
             reached = directory.open_again(&reached, name)?;
@@ -126,16 +126,16 @@ impl Opened {
         Ok(reached)
     }
 
-    /// Reopens this directory as `name` in its parent `at`. Fails if the name now refers to another directory.
-    fn open_again(self: &Arc<Self>, at: &Descriptor, name: &OsStr) -> io::Result<Arc<Descriptor>> {
+    /// Reopens this directory as `name` in its parent `parent`. Fails if the name now refers to another directory.
+    fn open_again(self: &Arc<Self>, parent: &Descriptor, name: &OsStr) -> io::Result<Arc<Descriptor>> {
         let descriptor = {
             let mut slot = lock(&self.descriptor);
-            let was = match &*slot {
+            let identity_at_close = match &*slot {
                 Slot::Open(descriptor) => return Ok(descriptor.clone()),
-                Slot::Closed(was) => was,
+                Slot::Closed(identity_at_close) => identity_at_close,
             };
-            let (fd, is_path_only) = open_path::open(at.fd(), name, OFlags::NOFOLLOW).map_err(|_| moved())?;
-            if Identity::of(fd.as_fd())? != *was {
+            let (fd, is_path_only) = open_path::open(parent.fd(), name, OFlags::NOFOLLOW).map_err(|_| moved())?;
+            if Identity::of(fd.as_fd())? != *identity_at_close {
                 return Err(moved());
             }
             let descriptor = Descriptor::new(fd, is_path_only, self.all.clone());
@@ -150,9 +150,9 @@ impl Opened {
 impl Drop for Opened {
     /// Drops the ancestors iteratively, so that a deep tree cannot overflow the stack.
     fn drop(&mut self) {
-        let mut above = self.above.take();
-        while let Some((directory, _)) = above {
-            above = Arc::into_inner(directory).and_then(|mut directory| directory.above.take());
+        let mut parent_link = self.above.take();
+        while let Some((directory, _)) = parent_link {
+            parent_link = Arc::into_inner(directory).and_then(|mut directory| directory.above.take());
         }
     }
 }
@@ -163,12 +163,12 @@ pub struct HostDirectory(Arc<Opened>);
 
 impl HostDirectory {
     /// Wraps a directory that was opened by path. The flag in `opened` is true for an `O_PATH` descriptor.
-    pub fn start(opened: (OwnedFd, bool), all: Arc<Descriptors>) -> Self {
-        Self(Opened::new(None, opened, all))
+    pub fn start(opened: (OwnedFd, bool), open_directories: Arc<Descriptors>) -> Self {
+        Self(Opened::new(None, opened, open_directories))
     }
 
-    fn open(&self, at: &Descriptor, name: Name<'_>) -> io::Result<Self> {
-        let opened = open_path::open(at.fd(), name.as_os(), OFlags::NOFOLLOW).map_err(system::read_error)?;
+    fn open(&self, parent: &Descriptor, name: Name<'_>) -> io::Result<Self> {
+        let opened = open_path::open(parent.fd(), name.as_os(), OFlags::NOFOLLOW).map_err(system::read_error)?;
         Ok(Self(Opened::new(Some((self.0.clone(), name.as_os().to_owned())), opened, self.0.all.clone())))
     }
 }
@@ -207,7 +207,7 @@ impl Directory for HostDirectory {
         if descriptor.only_points {
             return Err(io::ErrorKind::PermissionDenied.into());
         }
-        let _alone = lock(&self.0.listing);
+        let _listing = lock(&self.0.listing);
         let mut names = Names::default();
         let mut has_all_types = true;
         system::list(descriptor.fd(), |name, kind| {
@@ -237,13 +237,13 @@ impl Directory for HostDirectory {
     }
 
     fn free_space(&self) -> io::Result<u64> {
-        let found = rustix::fs::fstatvfs(self.0.descriptor()?.fd())?;
+        let statistics = rustix::fs::fstatvfs(self.0.descriptor()?.fd())?;
         // File systems that allocate inodes dynamically report a total of zero.
-        if found.f_files > 0 && found.f_ffree == 0 {
+        if statistics.f_files > 0 && statistics.f_ffree == 0 {
             return Ok(0);
         }
-        let free = if rustix::process::geteuid().is_root() { found.f_bfree } else { found.f_bavail };
-        Ok(free.saturating_mul(found.f_frsize))
+        let free = if rustix::process::geteuid().is_root() { statistics.f_bfree } else { statistics.f_bavail };
+        Ok(free.saturating_mul(statistics.f_frsize))
     }
 
     fn sync(&self) -> io::Result<()> {
@@ -253,11 +253,12 @@ impl Directory for HostDirectory {
     }
 
     fn stat(&self, name: Name<'_>) -> io::Result<Metadata> {
-        let at = self.0.descriptor()?;
-        let found = stat::at(at.fd(), name.as_os()).map_err(|error| limitations::of_lookup(at.fd(), name, error));
+        let parent = self.0.descriptor()?;
+        let metadata =
+            stat::at(parent.fd(), name.as_os()).map_err(|error| limitations::of_lookup(parent.fd(), name, error));
         #[cfg(target_os = "linux")]
-        let found = found.map_err(|error| super::snapshot_mounts::explain(at.fd(), name.as_os(), error));
-        found
+        let metadata = metadata.map_err(|error| super::snapshot_mounts::explain(parent.fd(), name.as_os(), error));
+        metadata
     }
 
     fn stat_cached(&self, name: Name<'_>) -> io::Result<Metadata> {
@@ -273,14 +274,14 @@ impl Directory for HostDirectory {
     }
 
     fn file(&self, name: Name<'_>) -> io::Result<Box<dyn SourceFile>> {
-        let at = self.0.descriptor()?;
-        Ok(Box::new(HostSource::new(regular::open(at.fd(), name)?)))
+        let parent = self.0.descriptor()?;
+        Ok(Box::new(HostSource::new(regular::open(parent.fd(), name)?)))
     }
 
     #[cfg(target_os = "linux")]
     fn clone_file(&self, name: Name<'_>) -> io::Result<Box<dyn SourceFile>> {
-        let at = self.0.descriptor()?;
-        Ok(Box::new(super::reflink::Reflink::new(at.fd(), name)?))
+        let parent = self.0.descriptor()?;
+        Ok(Box::new(super::reflink::Reflink::new(parent.fd(), name)?))
     }
 
     fn read_link(&self, name: Name<'_>) -> io::Result<OsString> {
@@ -289,27 +290,27 @@ impl Directory for HostDirectory {
     }
 
     fn create_dir(&self, name: Name<'_>) -> io::Result<Arc<dyn Directory>> {
-        let at = self.0.descriptor()?;
-        rustix::fs::mkdirat(at.fd(), name.as_os(), stat::mode_of(UNFINISHED_DIRECTORY_MODE))
-            .map_err(|error| limitations::of_name(at.fd(), name, error))?;
-        let made = self.open(&at, name)?;
+        let parent = self.0.descriptor()?;
+        rustix::fs::mkdirat(parent.fd(), name.as_os(), stat::mode_of(UNFINISHED_DIRECTORY_MODE))
+            .map_err(|error| limitations::of_name(parent.fd(), name, error))?;
+        let created = self.open(&parent, name)?;
         // Another user may have swapped in a directory between `mkdirat` and the opening.
-        if creation_check::is_shared(&at)? {
-            let looks_new = made.names()?.is_empty() && creation_check::is_ours(&at, &made.metadata()?);
+        if creation_check::is_shared(&parent)? {
+            let looks_new = created.names()?.is_empty() && creation_check::is_ours(&parent, &created.metadata()?);
             if !looks_new {
                 return Err(creation_check::replaced());
             }
         }
         #[cfg(target_os = "macos")]
-        system::mark_unfinished(made.0.descriptor()?.fd(), UNFINISHED_DIRECTORY_MODE);
-        Ok(Arc::new(made))
+        system::mark_unfinished(created.0.descriptor()?.fd(), UNFINISHED_DIRECTORY_MODE);
+        Ok(Arc::new(created))
     }
 
     fn create_file(&self, name: Name<'_>) -> io::Result<Box<dyn TargetFile>> {
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        let at = self.0.descriptor()?;
-        let file = rustix::fs::openat(at.fd(), name.as_os(), flags, stat::mode_of(UNFINISHED_FILE_MODE))
-            .map_err(|error| limitations::of_name(at.fd(), name, error))?;
+        let parent = self.0.descriptor()?;
+        let file = rustix::fs::openat(parent.fd(), name.as_os(), flags, stat::mode_of(UNFINISHED_FILE_MODE))
+            .map_err(|error| limitations::of_name(parent.fd(), name, error))?;
         #[cfg(target_os = "macos")]
         system::mark_unfinished(file.as_fd(), UNFINISHED_FILE_MODE);
         Ok(Box::new(HostTarget::new(file)))
@@ -332,24 +333,27 @@ impl Directory for HostDirectory {
             Kind::BlockDevice => (FileType::BlockDevice, rdev),
             Kind::File | Kind::Directory | Kind::Symlink => return Err(io::ErrorKind::InvalidInput.into()),
         };
-        let at = self.0.descriptor()?;
-        if let Err(error) = system::create_node(at.fd(), name.as_os(), raw_kind, rdev) {
+        let parent = self.0.descriptor()?;
+        if let Err(error) = system::create_node(parent.fd(), name.as_os(), raw_kind, rdev) {
             // The FUSE driver of exFAT creates an empty file instead, and the kernel then reports an I/O error.
-            let is_empty_file = || self.stat(name).is_ok_and(|made| made.kind == Kind::File && made.len == 0);
-            if Errno::from_io_error(&error) == Some(Errno::IO) && limitations::is_foreign(at.fd()) && is_empty_file() {
+            let is_empty_file = || self.stat(name).is_ok_and(|created| created.kind == Kind::File && created.len == 0);
+            if Errno::from_io_error(&error) == Some(Errno::IO)
+                && limitations::is_foreign(parent.fd())
+                && is_empty_file()
+            {
                 self.remove(name)?;
                 return Err(Limitation::SpecialFile.into());
             }
-            return Err(limitations::of_type(at.fd(), name, error, Limitation::SpecialFile));
+            return Err(limitations::of_type(parent.fd(), name, error, Limitation::SpecialFile));
         }
-        Ok(Box::new(creation_check::made(&at, name, kind, rdev)?))
+        Ok(Box::new(creation_check::made(&parent, name, kind, rdev)?))
     }
 
     fn symlink(&self, name: Name<'_>, target: &OsStr) -> io::Result<Box<dyn Handle>> {
-        let at = self.0.descriptor()?;
-        rustix::fs::symlinkat(target, at.fd(), name.as_os())
-            .map_err(|error| limitations::of_type(at.fd(), name, error, Limitation::Symlink))?;
-        Ok(Box::new(creation_check::made(&at, name, Kind::Symlink, 0)?))
+        let parent = self.0.descriptor()?;
+        rustix::fs::symlinkat(target, parent.fd(), name.as_os())
+            .map_err(|error| limitations::of_type(parent.fd(), name, error, Limitation::Symlink))?;
+        Ok(Box::new(creation_check::made(&parent, name, Kind::Symlink, 0)?))
     }
 
     fn hard_link(&self, name: Name<'_>, existing: &dyn Handle) -> io::Result<()> {
@@ -359,35 +363,35 @@ impl Directory for HostDirectory {
     }
 
     fn rename(&self, from: Name<'_>, to: Name<'_>) -> io::Result<()> {
-        let at = self.0.descriptor()?;
-        rustix::fs::renameat(at.fd(), from.as_os(), at.fd(), to.as_os())
-            .map_err(|error| limitations::of_name(at.fd(), to, error))
+        let parent = self.0.descriptor()?;
+        rustix::fs::renameat(parent.fd(), from.as_os(), parent.fd(), to.as_os())
+            .map_err(|error| limitations::of_name(parent.fd(), to, error))
     }
 
     fn rename_new(&self, from: Name<'_>, to: Name<'_>) -> io::Result<()> {
-        let at = self.0.descriptor()?;
-        match rustix::fs::renameat_with(at.fd(), from.as_os(), at.fd(), to.as_os(), RenameFlags::NOREPLACE) {
+        let parent = self.0.descriptor()?;
+        match rustix::fs::renameat_with(parent.fd(), from.as_os(), parent.fd(), to.as_os(), RenameFlags::NOREPLACE) {
             // Without `RENAME_NOREPLACE`, check first. The lock is global because two names may alias.
             Err(error) if [Errno::INVAL, Errno::NOSYS, Errno::OPNOTSUPP, Errno::NOTSUP].contains(&error) => {
                 static ONE: Mutex<()> = Mutex::new(());
-                let _one = lock(&ONE);
+                let _renaming = lock(&ONE);
                 match self.stat(to) {
                     Err(error) if error.kind() == io::ErrorKind::NotFound => self.rename(from, to),
                     Err(error) => Err(error),
                     Ok(_) => Err(io::ErrorKind::AlreadyExists.into()),
                 }
             }
-            renamed => renamed.map_err(|error| limitations::of_name(at.fd(), to, error)),
+            renamed => renamed.map_err(|error| limitations::of_name(parent.fd(), to, error)),
         }
     }
 
     fn remove(&self, name: Name<'_>) -> io::Result<()> {
-        let at = self.0.descriptor()?;
-        let is_directory = || self.stat(name).is_ok_and(|found| found.kind == Kind::Directory);
-        match rustix::fs::unlinkat(at.fd(), name.as_os(), AtFlags::empty()) {
+        let parent = self.0.descriptor()?;
+        let is_directory = || self.stat(name).is_ok_and(|metadata| metadata.kind == Kind::Directory);
+        match rustix::fs::unlinkat(parent.fd(), name.as_os(), AtFlags::empty()) {
             // For a directory, Linux returns `EISDIR` and POSIX specifies `EPERM`.
             Err(Errno::ISDIR | Errno::PERM) if is_directory() => {
-                Ok(rustix::fs::unlinkat(at.fd(), name.as_os(), AtFlags::REMOVEDIR)?)
+                Ok(rustix::fs::unlinkat(parent.fd(), name.as_os(), AtFlags::REMOVEDIR)?)
             }
             removed => Ok(removed?),
         }

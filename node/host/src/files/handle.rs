@@ -20,16 +20,16 @@ use super::{
 pub struct HostHandle(OwnedFd);
 
 impl HostHandle {
-    pub fn new(at: BorrowedFd<'_>, name: Name<'_>) -> rustix::io::Result<Self> {
+    pub fn new(parent: BorrowedFd<'_>, name: Name<'_>) -> rustix::io::Result<Self> {
         let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        rustix::fs::openat(at, name.as_os(), flags, Mode::empty()).map(Self)
+        rustix::fs::openat(parent, name.as_os(), flags, Mode::empty()).map(Self)
     }
 
     /// Creates a hard link to it.
-    pub fn link(&self, at: BorrowedFd<'_>, name: Name<'_>) -> io::Result<()> {
+    pub fn link(&self, parent: BorrowedFd<'_>, name: Name<'_>) -> io::Result<()> {
         // Only the link in /proc is followed. If the file is itself a symlink, that is not.
         let existing = attributes::proc_path(self.0.as_fd());
-        Ok(rustix::fs::linkat(CWD, existing, at, name.as_os(), AtFlags::SYMLINK_FOLLOW)?)
+        Ok(rustix::fs::linkat(CWD, existing, parent, name.as_os(), AtFlags::SYMLINK_FOLLOW)?)
     }
 }
 

@@ -21,25 +21,25 @@ pub fn is_refusal(fd: BorrowedFd<'_>, error: Errno) -> bool {
 }
 
 /// Converts the error of looking up a name. A missing entry stays what it is.
-pub fn of_lookup(at: BorrowedFd<'_>, name: Name<'_>, error: io::Error) -> io::Error {
-    let is_about_name = error.kind() != io::ErrorKind::NotFound && is_foreign(at);
-    if is_about_name { of_name(at, name, error) } else { error }
+pub fn of_lookup(parent: BorrowedFd<'_>, name: Name<'_>, error: io::Error) -> io::Error {
+    let is_about_name = error.kind() != io::ErrorKind::NotFound && is_foreign(parent);
+    if is_about_name { of_name(parent, name, error) } else { error }
 }
 
 /// Converts the error of creating an entry under a name.
-pub fn of_name(at: BorrowedFd<'_>, name: Name<'_>, error: impl Into<io::Error>) -> io::Error {
+pub fn of_name(parent: BorrowedFd<'_>, name: Name<'_>, error: impl Into<io::Error>) -> io::Error {
     let error = error.into();
     let breaks_windows_rules = || name.check_windows().is_err() || name.is_reserved_on_windows();
     match Errno::from_io_error(&error) {
         Some(Errno::ILSEQ | Errno::NAMETOOLONG) => Limitation::Name.into(),
-        Some(Errno::INVAL | Errno::NOENT) if breaks_windows_rules() && is_foreign(at) => Limitation::Name.into(),
+        Some(Errno::INVAL | Errno::NOENT) if breaks_windows_rules() && is_foreign(parent) => Limitation::Name.into(),
         _ => error,
     }
 }
 
 /// Converts the error of creating an entry of a type that not every file system has.
-pub fn of_type(at: BorrowedFd<'_>, name: Name<'_>, error: impl Into<io::Error>, kind: Limitation) -> io::Error {
+pub fn of_type(parent: BorrowedFd<'_>, name: Name<'_>, error: impl Into<io::Error>, kind: Limitation) -> io::Error {
     let error = error.into();
-    let is_refused = Errno::from_io_error(&error).is_some_and(|error| is_refusal(at, error));
-    if is_refused { kind.into() } else { of_name(at, name, error) }
+    let is_refused = Errno::from_io_error(&error).is_some_and(|error| is_refusal(parent, error));
+    if is_refused { kind.into() } else { of_name(parent, name, error) }
 }

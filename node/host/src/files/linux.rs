@@ -82,10 +82,10 @@ pub fn may_set_owner() -> bool {
 }
 
 /// Opens for reading, without leaving a new access time behind where that is allowed.
-pub fn open(at: BorrowedFd<'_>, path: &OsStr, flags: OFlags) -> rustix::io::Result<OwnedFd> {
-    match rustix::fs::openat(at, path, flags | OFlags::RDONLY | OFlags::NOATIME, Mode::empty()) {
+pub fn open(parent: BorrowedFd<'_>, path: &OsStr, flags: OFlags) -> rustix::io::Result<OwnedFd> {
+    match rustix::fs::openat(parent, path, flags | OFlags::RDONLY | OFlags::NOATIME, Mode::empty()) {
         // Only the owner may ask for that.
-        Err(Errno::PERM) => rustix::fs::openat(at, path, flags | OFlags::RDONLY, Mode::empty()),
+        Err(Errno::PERM) => rustix::fs::openat(parent, path, flags | OFlags::RDONLY, Mode::empty()),
         opened => opened,
     }
 }
@@ -96,8 +96,8 @@ pub fn read_error(error: Errno) -> io::Error {
 }
 
 /// Announces that a file will be read to its end.
-pub fn prepare_read(file: BorrowedFd<'_>, found: &Stat) -> io::Result<()> {
-    if u64::try_from(found.st_size).is_ok_and(|len| len >= READ_AHEAD_BYTES_MIN) {
+pub fn prepare_read(file: BorrowedFd<'_>, stat: &Stat) -> io::Result<()> {
+    if u64::try_from(stat.st_size).is_ok_and(|len| len >= READ_AHEAD_BYTES_MIN) {
         // Advice only: a file system that knows none reads as before.
         let _ = rustix::fs::fadvise(file, 0, None, Advice::Sequential);
     }
@@ -141,7 +141,7 @@ pub fn is_virtual(directory: BorrowedFd<'_>) -> io::Result<bool> {
 }
 
 pub fn has_stable_birth_time(directory: BorrowedFd<'_>) -> bool {
-    rustix::fs::fstatfs(directory).is_ok_and(|on| on.f_type != OVERLAY)
+    rustix::fs::fstatfs(directory).is_ok_and(|file_system| file_system.f_type != OVERLAY)
 }
 
 /// Whether the file system gives this process's new files in a directory to `uid`. It tests that with an unnamed file,
@@ -149,14 +149,14 @@ pub fn has_stable_birth_time(directory: BorrowedFd<'_>) -> bool {
 pub fn assigns_owner(directory: BorrowedFd<'_>, uid: u32) -> bool {
     let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
     match rustix::fs::openat(directory, ".", flags, Mode::RUSR | Mode::WUSR) {
-        Ok(file) => rustix::fs::fstat(file).is_ok_and(|made| made.st_uid == uid),
+        Ok(file) => rustix::fs::fstat(file).is_ok_and(|created| created.st_uid == uid),
         // The file systems that assign owners are among those without `O_TMPFILE`.
         Err(error) => matches!(error, Errno::OPNOTSUPP | Errno::ISDIR | Errno::INVAL),
     }
 }
 
-pub fn create_node(at: BorrowedFd<'_>, name: &OsStr, kind: FileType, rdev: u64) -> io::Result<()> {
-    Ok(rustix::fs::mknodat(at, name, kind, Mode::RUSR | Mode::WUSR, rdev)?)
+pub fn create_node(parent: BorrowedFd<'_>, name: &OsStr, kind: FileType, rdev: u64) -> io::Result<()> {
+    Ok(rustix::fs::mknodat(parent, name, kind, Mode::RUSR | Mode::WUSR, rdev)?)
 }
 
 pub fn sync_volume(directory: BorrowedFd<'_>) -> io::Result<()> {
@@ -182,20 +182,20 @@ pub fn cached_at(directory: impl AsFd, name: &OsStr) -> io::Result<Metadata> {
 /// Describes another user's FUSE mount, of which even root learns only the device, and only by asking for nothing else.
 /// It gets the owner of its parent directory.
 fn private_mount(directory: BorrowedFd<'_>, name: &OsStr, flags: AtFlags) -> Option<Metadata> {
-    let found = rustix::fs::statx(directory, name, flags, StatxFlags::empty())
+    let statx = rustix::fs::statx(directory, name, flags, StatxFlags::empty())
         .ok()
-        .filter(|found| found.stx_mask & StatxFlags::TYPE.bits() == 0)?;
-    let device = makedev(found.stx_dev_major, found.stx_dev_minor);
+        .filter(|statx| statx.stx_mask & StatxFlags::TYPE.bits() == 0)?;
+    let device = makedev(statx.stx_dev_major, statx.stx_dev_minor);
     Some(Metadata { device, inode: 0, mode: 0o700, ..of(directory).ok()? })
 }
 
-fn stat_entry(at: impl AsFd, name: impl Arg + Copy, flags: AtFlags) -> io::Result<Metadata> {
-    match rustix::fs::statx(&at, name, flags, StatxFlags::BASIC_STATS | StatxFlags::BTIME) {
+fn stat_entry(parent: impl AsFd, name: impl Arg + Copy, flags: AtFlags) -> io::Result<Metadata> {
+    match rustix::fs::statx(&parent, name, flags, StatxFlags::BASIC_STATS | StatxFlags::BTIME) {
         // Old kernels lack `statx`, and old containers forbid it.
         Err(Errno::NOSYS | Errno::PERM) => {
-            metadata_of(&rustix::fs::statat(at, name, flags - AtFlags::STATX_DONT_SYNC)?)
+            metadata_of(&rustix::fs::statat(parent, name, flags - AtFlags::STATX_DONT_SYNC)?)
         }
-        found => metadata_of_more(&found?),
+        statx => metadata_of_more(&statx?),
     }
 }
 
@@ -205,17 +205,17 @@ pub fn flags(fd: impl AsFd) -> u32 {
     rustix::fs::ioctl_getflags(fd).map_or(0, |flags| flags.bits())
 }
 
-/// Sets the `chattr` flags in the mask `which`, skipping unsupported ones.
-pub fn set_flags(fd: impl AsFd, which: u32, wanted: u32) -> rustix::io::Result<()> {
-    let Ok(found) = rustix::fs::ioctl_getflags(&fd) else { return Ok(()) };
-    let unmasked_flags = found.bits() & !which;
-    match rustix::fs::ioctl_setflags(&fd, IFlags::from_bits_retain(unmasked_flags | wanted & which)) {
+/// Sets the `chattr` flags in the mask `mask`, skipping unsupported ones.
+pub fn set_flags(fd: impl AsFd, mask: u32, wanted: u32) -> rustix::io::Result<()> {
+    let Ok(current_flags) = rustix::fs::ioctl_getflags(&fd) else { return Ok(()) };
+    let unmasked_flags = current_flags.bits() & !mask;
+    match rustix::fs::ioctl_setflags(&fd, IFlags::from_bits_retain(unmasked_flags | wanted & mask)) {
         Err(Errno::OPNOTSUPP | Errno::INVAL) => {}
         done => return done,
     }
     // The file system may support only some, so try each.
     let mut accepted_flags = unmasked_flags;
-    for flag in (0..u32::BITS).map(|bit| 1 << bit).filter(|flag| wanted & which & flag != 0) {
+    for flag in (0..u32::BITS).map(|bit| 1 << bit).filter(|flag| wanted & mask & flag != 0) {
         if rustix::fs::ioctl_setflags(&fd, IFlags::from_bits_retain(accepted_flags | flag)).is_ok() {
             accepted_flags |= flag;
         }
@@ -234,23 +234,23 @@ pub fn lock(fd: impl AsFd, wanted: u32) -> io::Result<()> {
 }
 
 /// Converts the result of `statx`, which unlike `stat` may include the birth time.
-fn metadata_of_more(found: &Statx) -> io::Result<Metadata> {
+fn metadata_of_more(statx: &Statx) -> io::Result<Metadata> {
     let time = |time: StatxTimestamp| FileTime { secs: time.tv_sec, nanos: time.tv_nsec };
-    let is_born = found.stx_mask & StatxFlags::BTIME.bits() != 0;
+    let has_birth_time = statx.stx_mask & StatxFlags::BTIME.bits() != 0;
     Ok(Metadata {
-        kind: kind_of(found.stx_mode.into())?,
-        len: found.stx_size,
-        allocated: found.stx_blocks.saturating_mul(BLOCK_BYTES),
-        mode: u32::from(found.stx_mode) & 0o7777,
-        uid: found.stx_uid,
-        gid: found.stx_gid,
-        mtime: time(found.stx_mtime),
-        ctime: time(found.stx_ctime),
-        birth: is_born.then(|| time(found.stx_btime)),
-        inode: found.stx_ino,
-        device: makedev(found.stx_dev_major, found.stx_dev_minor),
-        links: found.stx_nlink.into(),
-        rdev: makedev(found.stx_rdev_major, found.stx_rdev_minor),
+        kind: kind_of(statx.stx_mode.into())?,
+        len: statx.stx_size,
+        allocated: statx.stx_blocks.saturating_mul(BLOCK_BYTES),
+        mode: u32::from(statx.stx_mode) & 0o7777,
+        uid: statx.stx_uid,
+        gid: statx.stx_gid,
+        mtime: time(statx.stx_mtime),
+        ctime: time(statx.stx_ctime),
+        birth: has_birth_time.then(|| time(statx.stx_btime)),
+        inode: statx.stx_ino,
+        device: makedev(statx.stx_dev_major, statx.stx_dev_minor),
+        links: statx.stx_nlink.into(),
+        rdev: makedev(statx.stx_rdev_major, statx.stx_rdev_minor),
         usn: 0,
         is_cloud_only: false,
     })

@@ -13,31 +13,31 @@ const FIELDS_BYTES_MAX: u64 = 160;
 const LISTS_BYTES_MAX: u64 = 512 << 20;
 
 /// The inodes of all files with a shared writable mapping, skipping processes that exit or are inaccessible. Returns
-/// `None` if the lists reach `LISTS_BYTES_MAX`.
+/// `None` if the lists reach `MAPS_BYTES_MAX`.
 pub fn mapped() -> Option<BTreeSet<u64>> {
     let mut inodes = BTreeSet::new();
-    let mut left = LISTS_BYTES_MAX;
+    let mut bytes_left = LISTS_BYTES_MAX;
     // Where there is no /proc, nothing is known of maps.
     for process in read_dir("/proc").into_iter().flatten().flatten() {
         if process.file_name().as_bytes().iter().all(u8::is_ascii_digit)
             && let Ok(file) = OpenOptions::new().read(true).open(process.path().join("maps"))
         {
-            let mut list = BufReader::new(file.take(left));
+            let mut maps = BufReader::new(file.take(bytes_left));
             // Use the part that could be read.
-            let _ = list_into(&mut list, &mut inodes);
-            left = list.into_inner().limit();
+            let _ = list_into(&mut maps, &mut inodes);
+            bytes_left = maps.into_inner().limit();
         }
     }
-    (left > 0).then_some(inodes)
+    (bytes_left > 0).then_some(inodes)
 }
 
 /// Adds the inodes of the shared writable mappings in one process's `maps` file.
-fn list_into(list: &mut impl BufRead, inodes: &mut BTreeSet<u64>) -> io::Result<()> {
+fn list_into(maps: &mut impl BufRead, inodes: &mut BTreeSet<u64>) -> io::Result<()> {
     let mut line = Vec::new();
-    while list.by_ref().take(FIELDS_BYTES_MAX).read_until(b'\n', &mut line)? > 0 {
+    while maps.by_ref().take(FIELDS_BYTES_MAX).read_until(b'\n', &mut line)? > 0 {
         inodes.extend(written(&line));
         if line.last() != Some(&b'\n') {
-            list.skip_until(b'\n')?;
+            maps.skip_until(b'\n')?;
         }
         line.clear();
     }

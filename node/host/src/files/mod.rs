@@ -135,8 +135,8 @@ impl Files for HostFiles {
 }
 
 /// Treats a failed user or group lookup as no match, with a warning.
-fn known<T>(found: nix::Result<Option<T>>) -> Option<T> {
-    found.unwrap_or_else(|error| {
+fn known<T>(lookup: nix::Result<Option<T>>) -> Option<T> {
+    lookup.unwrap_or_else(|error| {
         tracing::warn!(%error, "cannot look up users and groups; using numeric ids");
         None
     })

@@ -29,9 +29,9 @@ pub struct NamedHandle {
 }
 
 impl NamedHandle {
-    pub fn new(at: BorrowedFd<'_>, name: Name<'_>) -> io::Result<Self> {
-        let found = stat::at(at, name.as_os())?;
-        let mut handle = Self { parent: at.try_clone_to_owned()?, name: name.as_os().into(), found, opened: None };
+    pub fn new(parent: BorrowedFd<'_>, name: Name<'_>) -> io::Result<Self> {
+        let found = stat::at(parent, name.as_os())?;
+        let mut handle = Self { parent: parent.try_clone_to_owned()?, name: name.as_os().into(), found, opened: None };
         if !handle.is_special() {
             handle.opened = handle.open().ok();
         }
@@ -52,18 +52,18 @@ impl NamedHandle {
         Ok(opened)
     }
 
-    /// Returns `now` if it describes the inode that this handle was made for, and fails otherwise.
-    fn verify(&self, now: Metadata) -> io::Result<Metadata> {
-        let identity = |it: &Metadata| (it.device, it.inode, it.kind);
-        if identity(&now) == identity(&self.found) { Ok(now) } else { Err(moved()) }
+    /// Returns `current` if it describes the inode that this handle was made for, and fails otherwise.
+    fn verify(&self, current: Metadata) -> io::Result<Metadata> {
+        let identity = |metadata: &Metadata| (metadata.device, metadata.inode, metadata.kind);
+        if identity(&current) == identity(&self.found) { Ok(current) } else { Err(moved()) }
     }
 
     /// Creates a hard link to it.
-    pub fn link(&self, at: BorrowedFd<'_>, name: Name<'_>) -> io::Result<()> {
-        rustix::fs::linkat(&self.parent, &self.name, at, name.as_os(), AtFlags::empty())?;
-        let linked = self.verify(stat::at(at, name.as_os())?);
+    pub fn link(&self, parent: BorrowedFd<'_>, name: Name<'_>) -> io::Result<()> {
+        rustix::fs::linkat(&self.parent, &self.name, parent, name.as_os(), AtFlags::empty())?;
+        let linked = self.verify(stat::at(parent, name.as_os())?);
         if linked.is_err() {
-            rustix::fs::unlinkat(at, name.as_os(), AtFlags::empty())?;
+            rustix::fs::unlinkat(parent, name.as_os(), AtFlags::empty())?;
         }
         linked.map(drop)
     }

@@ -34,25 +34,25 @@ pub fn start(path: &Path) -> rustix::io::Result<(OwnedFd, bool)> {
     let mut reached: Option<OwnedFd> = None;
     let mut rest = path.as_os_str().as_bytes();
     loop {
-        let at = reached.as_ref().map_or(CWD, |reached| reached.as_fd());
+        let parent = reached.as_ref().map_or(CWD, |reached| reached.as_fd());
         if rest.len() <= STRETCH_BYTES_MAX {
             // Nothing is left of a path that ends in slashes.
             let rest = if rest.is_empty() { b"." } else { rest };
-            return open(at, OsStr::from_bytes(rest), OFlags::empty());
+            return open(parent, OsStr::from_bytes(rest), OFlags::empty());
         }
         let end = rest[..STRETCH_BYTES_MAX].iter().rposition(|byte| *byte == b'/').filter(|end| *end > 0);
-        let (stretch, more) = rest.split_at(end.ok_or(Errno::NAMETOOLONG)?);
+        let (stretch, after_stretch) = rest.split_at(end.ok_or(Errno::NAMETOOLONG)?);
         let flags = SEARCH_ONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-        reached = Some(rustix::fs::openat(at, OsStr::from_bytes(stretch), flags, Mode::empty())?);
-        rest = &more[more.iter().take_while(|byte| **byte == b'/').count()..];
+        reached = Some(rustix::fs::openat(parent, OsStr::from_bytes(stretch), flags, Mode::empty())?);
+        rest = &after_stretch[after_stretch.iter().take_while(|byte| **byte == b'/').count()..];
     }
 }
 
 /// Opens a directory. One that is searchable but not readable is opened with `O_PATH`, and the flag is then true.
-pub fn open(at: BorrowedFd<'_>, path: &OsStr, extra: OFlags) -> rustix::io::Result<(OwnedFd, bool)> {
-    let flags = OFlags::DIRECTORY | OFlags::CLOEXEC | extra;
-    match system::open(at, path, flags) {
-        Err(Errno::ACCESS) => Ok((rustix::fs::openat(at, path, flags | SEARCH_ONLY, Mode::empty())?, true)),
+pub fn open(parent: BorrowedFd<'_>, path: &OsStr, extra_flags: OFlags) -> rustix::io::Result<(OwnedFd, bool)> {
+    let flags = OFlags::DIRECTORY | OFlags::CLOEXEC | extra_flags;
+    match system::open(parent, path, flags) {
+        Err(Errno::ACCESS) => Ok((rustix::fs::openat(parent, path, flags | SEARCH_ONLY, Mode::empty())?, true)),
         opened => Ok((opened?, false)),
     }
 }
@@ -65,10 +65,10 @@ pub fn retry_while_leased(open: impl Fn() -> rustix::io::Result<OwnedFd>) -> rus
             Err(Errno::AGAIN) if waited < LEASE_TIMEOUT && WAITED_MS.load(Relaxed) < LEASES_TIMEOUT_MS => {}
             opened => return opened,
         }
-        let pause = (waited / 4).max(Duration::from_millis(1));
+        let delay = (waited / 4).max(Duration::from_millis(1));
         #[expect(clippy::disallowed_methods, reason = "this is the machine itself, and the caller may block")]
-        std::thread::sleep(pause);
-        waited += pause;
-        WAITED_MS.fetch_add(pause.as_millis() as u64, Relaxed);
+        std::thread::sleep(delay);
+        waited += delay;
+        WAITED_MS.fetch_add(delay.as_millis() as u64, Relaxed);
     }
 }

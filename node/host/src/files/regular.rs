@@ -71,12 +71,12 @@ impl SourceFile for HostSource {
 
     fn data_after(&self, offset: u64) -> io::Result<Option<Range<u64>>> {
         // A compressed file on macOS keeps its content outside its data fork, and must not be taken for a hole.
-        let found = if cfg!(target_os = "macos") {
+        let data_start = if cfg!(target_os = "macos") {
             Err(Errno::NOTSUP)
         } else {
             rustix::fs::seek(&self.file, SeekFrom::Data(offset))
         };
-        let start = match found {
+        let start = match data_start {
             Err(Errno::NXIO) => return Ok(None),
             // The file system does not report holes.
             Err(Errno::INVAL | Errno::SPIPE | Errno::NOTSUP) => {

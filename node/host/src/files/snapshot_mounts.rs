@@ -34,9 +34,9 @@ fn device_numbers(directory: BorrowedFd<'_>, name: &OsStr) -> rustix::io::Result
     let flags = AtFlags::EMPTY_PATH | AtFlags::SYMLINK_NOFOLLOW | AtFlags::NO_AUTOMOUNT;
     match rustix::fs::statx(directory, name, flags | AtFlags::STATX_DONT_SYNC, StatxFlags::empty()) {
         Err(Errno::NOSYS | Errno::PERM) => {
-            rustix::fs::statat(directory, name, flags).map(|found| (major(found.st_dev), minor(found.st_dev)))
+            rustix::fs::statat(directory, name, flags).map(|stat| (major(stat.st_dev), minor(stat.st_dev)))
         }
-        found => found.map(|found| (found.stx_dev_major, found.stx_dev_minor)),
+        result => result.map(|statx| (statx.stx_dev_major, statx.stx_dev_minor)),
     }
 }
 
@@ -54,7 +54,7 @@ pub fn explain(directory: BorrowedFd<'_>, name: &OsStr, error: io::Error) -> io:
 /// Whether `name` in a directory holds the file system snapshots of a backup. Only root can make such an entry.
 pub fn holds_fs_snapshots(directory: BorrowedFd<'_>, name: &OsStr) -> bool {
     name.as_encoded_bytes().strip_prefix(DIRECTORY_PREFIX.as_bytes()).is_some_and(|id| id.len() == 16)
-        && stat::at(directory, name).is_ok_and(|found| found.uid == 0 && found.mode & 0o777 == 0o700)
+        && stat::at(directory, name).is_ok_and(|metadata| metadata.uid == 0 && metadata.mode & 0o777 == 0o700)
 }
 
 /// Whether a line of `mountinfo` describes a `nuthatch mount` with this `MAJOR:MINOR`.

@@ -32,14 +32,14 @@ pub fn mode_of(permissions: u32) -> Mode {
     Mode::from_raw_mode(permissions as RawMode)
 }
 
-/// The times to set on an entry that is as `found`. Its access time is passed back instead of being omitted, because
+/// The times to set on an entry that is as `current`. Its access time is passed back instead of being omitted, because
 /// many FUSE file systems ignore a call that sets only one time.
 #[allow(clippy::useless_conversion, reason = "these types differ between systems")]
-pub fn times_of(attributes: &Attributes, found: &Stat) -> Timestamps {
+pub fn times_of(attributes: &Attributes, current: &Stat) -> Timestamps {
     let FileTime { secs, nanos } = attributes.mtime;
-    let access_nanos = u32::try_from(found.st_atime_nsec).unwrap_or(0);
+    let access_nanos = u32::try_from(current.st_atime_nsec).unwrap_or(0);
     Timestamps {
-        last_access: Timespec { tv_sec: found.st_atime.into(), tv_nsec: i64::from(access_nanos) },
+        last_access: Timespec { tv_sec: current.st_atime.into(), tv_nsec: i64::from(access_nanos) },
         last_modification: Timespec { tv_sec: secs, tv_nsec: i64::from(nanos) },
     }
 }

@@ -30,15 +30,15 @@ pub fn read(inode: &Inode<'_>) -> io::Result<Vec<Xattr>> {
         names => names?,
     };
     let mut xattrs: Vec<Xattr> = Vec::new();
-    let mut len = 0;
+    let mut total_bytes = 0;
     for name in names.split(|byte| *byte == 0).filter(|name| !name.is_empty() && !SKIPPED_XATTRS.contains(name)) {
         match with_growing_buffer(|buffer| inode.get_xattr(name, buffer)) {
             // The attribute was removed after the listing, or is hidden from this process.
             Err(NO_XATTR | Errno::NOTSUP | Errno::PERM | Errno::ACCESS) => {}
             value => {
                 let xattr = Xattr { name: Blob([XATTR_PREFIX, name].concat()), value: Blob(value?) };
-                len += xattr.len();
-                if len > limits::XATTRS_BYTES_MAX {
+                total_bytes += xattr.len();
+                if total_bytes > limits::XATTRS_BYTES_MAX {
                     return Err(too_many());
                 }
                 xattrs.push(xattr);
@@ -85,7 +85,7 @@ pub fn write(inode: &Inode<'_>, kind: Kind, wanted: &[Xattr], unsupported: &mut 
     let mut first_failure = None;
     let mut is_acl_unsupported = false;
     for xattr @ Xattr { name, value } in wanted {
-        if current.remove(name).is_some_and(|there| there == *value) {
+        if current.remove(name).is_some_and(|current_value| current_value == *value) {
             continue;
         }
         if let Err(error) = as_writer(inode, || inode.set_xattr(host_name(name)?, &value.0)) {

@@ -64,7 +64,8 @@ impl Host for ThisHost {
     async fn is_metered(&self) -> bool {
         let args = ["get-property", NETWORK_MANAGER, "/org/freedesktop/NetworkManager", NETWORK_MANAGER, "Metered"];
         // 1 is yes, and 3 a guess that it is.
-        cfg!(target_os = "linux") && query("busctl", &args).await.is_some_and(|it| matches!(it.trim(), "u 1" | "u 3"))
+        cfg!(target_os = "linux")
+            && query("busctl", &args).await.is_some_and(|answer| matches!(answer.trim(), "u 1" | "u 3"))
     }
 
     fn set_nice(&self, nice: u8) {
@@ -76,12 +77,12 @@ impl Host for ThisHost {
         awake::keep(&crate::SystemClock::new(), may_inhibit, is_waiting, || awake::inhibit(reason)).await
     }
 
-    async fn run(&self, action: Hook<'_>) -> Result<(), String> {
-        self.actions.run(action).await
+    async fn run(&self, hook: Hook<'_>) -> Result<(), String> {
+        self.actions.run(hook).await
     }
 
-    async fn run_before_backup(&self, action: Hook<'_>) -> Result<HookReport, String> {
-        self.actions.run_with_report(action).await
+    async fn run_before_backup(&self, hook: Hook<'_>) -> Result<HookReport, String> {
+        self.actions.run_with_report(hook).await
     }
 
     #[cfg(target_os = "linux")]

@@ -16,34 +16,34 @@ const RETIRED_MAX: usize = 16;
 
 /// Copies the running program to `path`, unless it runs from there. The error is a message for the user.
 pub fn install_program(path: &Path) -> Result<(), String> {
-    let own = std::env::current_exe().and_then(fs::canonicalize).map_err(cannot("find", "nuthatch".as_ref()))?;
-    if path.canonicalize().is_ok_and(|installed| installed == own) {
+    let running = std::env::current_exe().and_then(fs::canonicalize).map_err(cannot("find", "nuthatch".as_ref()))?;
+    if path.canonicalize().is_ok_and(|installed| installed == running) {
         return Ok(());
     }
-    let beside = path.with_extension("new");
+    let temp_path = path.with_extension("new");
     let install = || {
         path.parent().map(fs::create_dir_all).transpose()?;
         // `fs::copy` could keep the owner and the quarantine mark of a download.
-        let mut file = File::create(&beside)?;
-        io::copy(&mut File::options().read(true).open(&own)?, &mut file)?;
+        let mut file = File::create(&temp_path)?;
+        io::copy(&mut File::options().read(true).open(&running)?, &mut file)?;
         #[cfg(unix)]
         file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o755))?;
         file.sync_all()
     };
-    finish(install(), &beside, path)
+    finish(install(), &temp_path, path)
 }
 
-/// Replaces a file with a copy of another, which is first written to `beside`.
-pub fn copy(from: &Path, beside: &Path, to: &Path) -> Result<(), String> {
+/// Replaces a file with a copy of another, which is first written to `temp_path`.
+pub fn copy(from: &Path, temp_path: &Path, to: &Path) -> Result<(), String> {
     // Windows flushes only a file that is open for writing.
-    let sync = |_| File::options().read(true).write(cfg!(windows)).open(beside)?.sync_all();
-    finish(fs::copy(from, beside).and_then(sync), beside, to)
+    let sync = |_| File::options().read(true).write(cfg!(windows)).open(temp_path)?.sync_all();
+    finish(fs::copy(from, temp_path).and_then(sync), temp_path, to)
 }
 
-/// Renames `beside` to `to` if it was written successfully. After any failure, `beside` is removed.
-fn finish(written: io::Result<()>, beside: &Path, to: &Path) -> Result<(), String> {
-    written.and_then(|()| replace(beside, to)).map_err(|error| {
-        let _ = fs::remove_file(beside);
+/// Renames `temp_path` to `to` if it was written successfully. After any failure, `temp_path` is removed.
+fn finish(written: io::Result<()>, temp_path: &Path, to: &Path) -> Result<(), String> {
+    written.and_then(|()| replace(temp_path, to)).map_err(|error| {
+        let _ = fs::remove_file(temp_path);
         cannot("write", to)(error)
     })
 }

@@ -58,7 +58,9 @@ impl Directory {
         fs::DirBuilder::new().mode(0o700).create(&path).map_err(cannot("create", &path))?;
         let directory = Self(path);
         #[cfg(target_os = "linux")]
-        if rustix::fs::statvfs(&directory.0).is_ok_and(|it| it.f_flag.contains(rustix::fs::StatVfsMountFlags::NOEXEC)) {
+        if rustix::fs::statvfs(&directory.0)
+            .is_ok_and(|file_system| file_system.f_flag.contains(rustix::fs::StatVfsMountFlags::NOEXEC))
+        {
             return Err(format!("cannot test the new program in {}: it is mounted noexec", directory.0.display()));
         }
         Ok(directory)
@@ -109,10 +111,10 @@ impl ThisProgram {
     #[env::boxed]
     pub async fn take_back(&self) -> Result<(), String> {
         let previous = self.previous();
-        let beside = self.staging(Form::Program);
+        let temp_path = self.staging(Form::Program);
         match package::find(&self.path).await? {
-            Some(_) => package::replace_file(&previous, &beside, &self.path).await,
-            None => copy(&previous, &beside, &self.path),
+            Some(_) => package::replace_file(&previous, &temp_path, &self.path).await,
+            None => copy(&previous, &temp_path, &self.path),
         }
     }
 

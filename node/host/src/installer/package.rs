@@ -60,12 +60,12 @@ pub fn configure() {
     let _ = configure.spawn();
 }
 
-/// Replaces the package's file `to` with a copy of `from`, which is first written to `beside`. dpkg still lists the
+/// Replaces the package's file `to` with a copy of `from`, which is first written to `temp_path`. dpkg still lists the
 /// version that it installed.
-pub async fn replace_file(from: &Path, beside: &Path, to: &Path) -> Result<(), String> {
-    stdout_of("install", apart("install").args([from, beside]).output().await)?;
-    stdout_of("sync", apart("sync").arg(beside).output().await)?;
-    stdout_of("mv", apart("mv").args([beside, to]).output().await).map(drop)
+pub async fn replace_file(from: &Path, temp_path: &Path, to: &Path) -> Result<(), String> {
+    stdout_of("install", apart("install").args([from, temp_path]).output().await)?;
+    stdout_of("sync", apart("sync").arg(temp_path).output().await)?;
+    stdout_of("mv", apart("mv").args([temp_path, to]).output().await).map(drop)
 }
 
 /// A command that may write to /usr, and goes on when this node is stopped.
@@ -82,13 +82,13 @@ fn apart(program: &str) -> Command {
 }
 
 /// Returns a program's stdout, or an error if it failed.
-fn stdout_of(name: &str, ended: io::Result<Output>) -> Result<String, String> {
-    let Output { status, stdout, stderr } = ended.map_err(|error| format!("cannot run {name}: {error}"))?;
+fn stdout_of(name: &str, output: io::Result<Output>) -> Result<String, String> {
+    let Output { status, stdout, stderr } = output.map_err(|error| format!("cannot run {name}: {error}"))?;
     if status.success() {
         return Ok(String::from_utf8_lossy(&stdout).into());
     }
-    let complaints = String::from_utf8_lossy(&stderr);
-    let mut lines: Vec<&str> = complaints.lines().collect();
+    let error_output = String::from_utf8_lossy(&stderr);
+    let mut lines: Vec<&str> = error_output.lines().collect();
     if lines.is_empty() {
         lines.push("see `journalctl -t nuthatch-upgrade`");
     }

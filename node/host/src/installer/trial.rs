@@ -50,7 +50,7 @@ pub async fn run(program: &Path, config: &Path, directory: &Path, timeout: Durat
         (failure, _) => {
             let last_lines: Vec<&str> = logged.lines().rev().filter(|line| !line.is_empty()).take(2).collect();
             let failure = failure.unwrap_or_else(|| "it exited without reporting to an orchestrator".into());
-            Err(last_lines.iter().rev().fold(failure, |all, line| format!("{all}: {line}")))
+            Err(last_lines.iter().rev().fold(failure, |message, line| format!("{message}: {line}")))
         }
     }
 }

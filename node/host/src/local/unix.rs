@@ -49,7 +49,7 @@ pub(super) fn listen(address: &Path) -> io::Result<Arc<dyn LocalListener>> {
         io::ErrorKind::WouldBlock => io::Error::new(io::ErrorKind::AddrInUse, "another agent is listening there"),
         _ => error,
     })?;
-    if address.symlink_metadata().is_ok_and(|found| found.file_type().is_socket()) {
+    if address.symlink_metadata().is_ok_and(|metadata| metadata.file_type().is_socket()) {
         fs::remove_file(address)?;
     }
     let socket = UnixListener::bind(address)?;
@@ -59,10 +59,10 @@ pub(super) fn listen(address: &Path) -> io::Result<Arc<dyn LocalListener>> {
 
 pub(super) async fn dial(address: &Path) -> io::Result<Box<dyn LocalStream>> {
     let socket = connect(address).await?;
-    let server = socket.peer_cred()?.uid();
-    let (me, _) = os::user_ids();
-    if server != 0 && server != me {
-        let message = format!("{} is served by the user {server}, and not by root", address.display());
+    let server_uid = socket.peer_cred()?.uid();
+    let (own_uid, _) = os::user_ids();
+    if server_uid != 0 && server_uid != own_uid {
+        let message = format!("{} is served by the user {server_uid}, and not by root", address.display());
         return Err(io::Error::new(io::ErrorKind::PermissionDenied, message));
     }
     Ok(Box::new(Stream(socket)))
@@ -94,8 +94,8 @@ impl LocalListener for Listener {
     fn account(&self, user: &UserId) -> io::Result<Account> {
         let uid = user.0.parse().map_err(io::Error::other)?;
         let unknown = || io::Error::new(io::ErrorKind::NotFound, format!("the user {uid} has no account"));
-        let Some(found) = User::from_uid(Uid::from_raw(uid))? else { return dynamic_account(uid).ok_or_else(unknown) };
-        Ok(Account { name: found.name, home: protocol::path::from_host(&found.dir) })
+        let Some(entry) = User::from_uid(Uid::from_raw(uid))? else { return dynamic_account(uid).ok_or_else(unknown) };
+        Ok(Account { name: entry.name, home: protocol::path::from_host(&entry.dir) })
     }
 }
 

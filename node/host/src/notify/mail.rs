@@ -54,27 +54,27 @@ pub struct Server<'a> {
 impl<'a> Server<'a> {
     /// Reads `smtps://host[:465]`, `smtp://host[:587]` or `smtp+plain://host[:25]`.
     pub fn new(address: &'a str, login: Option<&'a (String, String)>) -> Result<Self, String> {
-        let wrong = || {
+        let invalid_address = || {
             format!(
                 "invalid mail server {address:?}: use smtps://HOST[:PORT], smtp://HOST[:PORT] for STARTTLS, or \
                  smtp+plain://HOST[:PORT] for a relay without TLS"
             )
         };
-        let uri: hyper::Uri = address.parse().map_err(|_| wrong())?;
+        let uri: hyper::Uri = address.parse().map_err(|_| invalid_address())?;
         if address.contains('@') {
-            return Err(wrong());
+            return Err(invalid_address());
         }
-        let host = uri.host().ok_or_else(wrong)?.trim_matches(['[', ']']);
-        let is_here = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+        let host = uri.host().ok_or_else(invalid_address)?.trim_matches(['[', ']']);
+        let is_loopback = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
         let (encryption, port) = match uri.scheme_str() {
             Some("smtps") => (Encryption::Tls, smtp::SUBMISSIONS_PORT),
-            Some("smtp" | "smtp+plain") if is_here => (Encryption::None, smtp::SMTP_PORT),
+            Some("smtp" | "smtp+plain") if is_loopback => (Encryption::None, smtp::SMTP_PORT),
             Some("smtp") => (Encryption::StartTls, smtp::SUBMISSION_PORT),
             Some("smtp+plain") if login.is_some() => {
                 return Err("smtp+plain:// would send the password unencrypted: use smtp://, or omit --user".into());
             }
             Some("smtp+plain") => (Encryption::None, smtp::SMTP_PORT),
-            _ => return Err(wrong()),
+            _ => return Err(invalid_address()),
         };
         Ok(Self { address, host: host.into(), port: uri.port_u16().unwrap_or(port), encryption, login })
     }
@@ -106,7 +106,7 @@ impl<'a> Server<'a> {
     }
 
     /// Connects and starts TLS, if the server uses it, without verifying the certificate, because lettre cannot be
-    /// given a verifier. lettre checks only that the server holds the key. The caller must call `verify` next.
+    /// given a verifier. lettre checks only that the server holds the key. The caller must verify it next.
     async fn connect(&self) -> Result<AsyncSmtpConnection, String> {
         let tls = TlsParameters::builder(self.host.clone())
             .certificate_store(CertificateStore::None)
@@ -116,8 +116,8 @@ impl<'a> Server<'a> {
             .map_err(|error| error.to_string())?;
         let hello = ClientId::Domain(host_name());
         let address = (self.host.as_str(), self.port);
-        let implicit = (self.encryption == Encryption::Tls).then(|| tls.clone());
-        let connected = AsyncSmtpConnection::connect_tokio1(address, Some(CONNECT_TIMEOUT), &hello, implicit, None);
+        let implicit_tls = (self.encryption == Encryption::Tls).then(|| tls.clone());
+        let connected = AsyncSmtpConnection::connect_tokio1(address, Some(CONNECT_TIMEOUT), &hello, implicit_tls, None);
         let mut connection = connected.await.map_err(|error| error.to_string())?;
 
         if self.encryption == Encryption::StartTls {
@@ -132,10 +132,10 @@ impl<'a> Server<'a> {
     fn verify(&self, connection: &AsyncSmtpConnection, trust: &Trust, now: UnixMillis) -> Result<(), String> {
         let chain = connection.certificate_chain().map_err(|error| error.to_string())?;
         let chain: Vec<CertificateDer<'_>> = chain.into_iter().map(CertificateDer::from).collect();
-        let (own, intermediates) = chain.split_first().ok_or("it presents no certificate")?;
+        let (server_certificate, intermediates) = chain.split_first().ok_or("it presents no certificate")?;
         let name = ServerName::try_from(self.host.as_str()).map_err(|error| error.to_string())?;
         let now = UnixTime::since_unix_epoch(Duration::from_millis(now.0));
-        let verified = trust.verify_server_cert(own, intermediates, &name, &[], now);
+        let verified = trust.verify_server_cert(server_certificate, intermediates, &name, &[], now);
         verified.map(drop).map_err(|error| trust::explain(&error).unwrap_or_else(|| error.to_string()))
     }
 }

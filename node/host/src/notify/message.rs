@@ -43,32 +43,32 @@ pub(super) fn text_within(notice: &Notice, budget: usize) -> String {
     if let Some(report) = &notice.report {
         return shorten(&report.summary, budget);
     }
-    let mut described = notice.alerts.len().min(DESCRIBED_MAX);
-    let mut named = (notice.alerts.len() - described).min(NAMED_MAX);
+    let mut described_count = notice.alerts.len().min(DESCRIBED_MAX);
+    let mut named_count = (notice.alerts.len() - described_count).min(NAMED_MAX);
     loop {
-        let text = list(&notice.alerts, described, named);
-        if text.len() <= budget || (described <= 1 && named == 0) {
+        let text = list(&notice.alerts, described_count, named_count);
+        if text.len() <= budget || (described_count <= 1 && named_count == 0) {
             return shorten(&text, budget);
         }
-        if described > 1 {
-            described -= 1;
-            named = (named + 1).min(NAMED_MAX);
+        if described_count > 1 {
+            described_count -= 1;
+            named_count = (named_count + 1).min(NAMED_MAX);
         } else {
-            named -= 1;
+            named_count -= 1;
         }
     }
 }
 
 /// Describes the first alerts, names the next ones, and counts the rest.
-fn list(alerts: &[Alert], described: usize, named: usize) -> String {
-    let mut paragraphs: Vec<String> = alerts.iter().take(described).map(paragraph).collect();
-    if named > 0 {
-        let lines: Vec<String> = alerts.iter().skip(described).take(named).map(titles::headline).collect();
+fn list(alerts: &[Alert], described_count: usize, named_count: usize) -> String {
+    let mut paragraphs: Vec<String> = alerts.iter().take(described_count).map(paragraph).collect();
+    if named_count > 0 {
+        let lines: Vec<String> = alerts.iter().skip(described_count).take(named_count).map(titles::headline).collect();
         paragraphs.push(lines.join("\n"));
     }
-    let more = alerts.len() - described - named;
-    if more > 0 {
-        paragraphs.push(format!("And {more} more. To see all alerts, run: nuthatch alert list"));
+    let omitted_count = alerts.len() - described_count - named_count;
+    if omitted_count > 0 {
+        paragraphs.push(format!("And {omitted_count} more. To see all alerts, run: nuthatch alert list"));
     }
     paragraphs.join("\n\n")
 }
@@ -82,9 +82,9 @@ fn paragraph(alert: &Alert) -> String {
     let problem = Problem::from(issue);
     let summary = problem.summary();
     let next_step = &problem.next_step;
-    let more = if problem.details().is_empty() { "" } else { " For more, run: nuthatch status --verbose" };
+    let details_hint = if problem.details().is_empty() { "" } else { " For more, run: nuthatch status --verbose" };
     match alert.over {
-        None => format!("{headline}\n{summary}\n{next_step}\nStarted at {since} ({reference}).{more}"),
+        None => format!("{headline}\n{summary}\n{next_step}\nStarted at {since} ({reference}).{details_hint}"),
         Some(over) => {
             format!("{headline}\nIt reported: {summary}\nStarted at {since}, resolved at {over} ({reference}).")
         }

@@ -13,11 +13,12 @@ use super::{
 pub const TEMPLATE: &str = "{{ title }}\n\n{{ text }}";
 
 /// Builds the request. A title or priority in the target's own headers or URL takes precedence.
-pub(super) fn request(url: &str, own: &[(String, String)], notice: &Notice) -> Result<Request, String> {
+pub(super) fn request(url: &str, target_headers: &[(String, String)], notice: &Notice) -> Result<Request, String> {
     let query = url.split(['?', '&']).skip(1).filter_map(|pair| pair.split('=').next());
-    let names: Vec<String> = own.iter().map(|(name, _)| name.as_str()).chain(query).map(str::to_lowercase).collect();
+    let names: Vec<String> =
+        target_headers.iter().map(|(name, _)| name.as_str()).chain(query).map(str::to_lowercase).collect();
     let is_set = |aliases: &[&str]| names.iter().any(|name| aliases.contains(&name.trim_start_matches("x-")));
-    let mut headers = own.to_vec();
+    let mut headers = target_headers.to_vec();
     let title = message::title(notice);
     if !is_set(&["priority", "prio", "p"]) {
         let priority = match message::severity(notice) {

@@ -19,22 +19,22 @@ pub fn headline(alert: &Alert) -> String {
 
 /// Sums up alerts by the first one, which is the most severe.
 pub fn summary(alerts: &[Alert]) -> String {
-    let open = alerts.iter().filter(|alert| alert.over.is_none()).count();
-    let resolved = alerts.len() - open;
-    let are = |count: usize, adjective: &str| match count {
+    let open_count = alerts.iter().filter(|alert| alert.over.is_none()).count();
+    let resolved_count = alerts.len() - open_count;
+    let alerts_are = |count: usize, adjective: &str| match count {
         1 => format!("1 {adjective}alert is"),
         _ => format!("{count} {adjective}alerts are"),
     };
     let mut sentence = match (alerts, alerts.iter().find(|alert| alert.over.is_none())) {
         ([only], _) => return headline(only),
-        (_, None) => return format!("{} resolved", are(resolved, "")),
+        (_, None) => return format!("{} resolved", alerts_are(resolved_count, "")),
         (_, Some(first)) => headline(first),
     };
-    if open > 1 {
-        sentence += &format!(", and {} open", are(open - 1, "more "));
+    if open_count > 1 {
+        sentence += &format!(", and {} open", alerts_are(open_count - 1, "more "));
     }
-    if resolved > 0 {
-        sentence += &format!("; {} resolved", are(resolved, ""));
+    if resolved_count > 0 {
+        sentence += &format!("; {} resolved", alerts_are(resolved_count, ""));
     }
     sentence
 }

@@ -65,13 +65,13 @@ impl Trust {
 impl ServerCertVerifier for Trust {
     fn verify_server_cert(
         &self,
-        own: &CertificateDer<'_>,
+        server_certificate: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         _: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let is_listed = self.certificates.iter().any(|trusted| trusted.as_ref() == own.as_ref());
+        let is_listed = self.certificates.iter().any(|trusted| trusted.as_ref() == server_certificate.as_ref());
         // The admin has chosen this certificate for this server, so its names and dates add nothing.
         if is_listed && self.are_given {
             return Ok(ServerCertVerified::assertion());
@@ -79,7 +79,7 @@ impl ServerCertVerifier for Trust {
 
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(self.certificates.iter().cloned());
-        let parsed = ParsedCertificate::try_from(own)?;
+        let parsed = ParsedCertificate::try_from(server_certificate)?;
         match verify_server_cert_signed_by_trust_anchor(&parsed, &roots, intermediates, now, self.algorithms.all) {
             // The dates are checked before the CA mark, so an expired certificate has another error.
             Err(error) if is_listed && is_marked_as_ca(&error) => {}

@@ -1,8 +1,8 @@
 //! Shadow copies of Windows drives. Everything here blocks.
 //!
 //! A child process, the requester, is given drive letters as arguments. It makes the copies, prints one line of JSON
-//! with a `Reply` for each drive, and holds the copies until its input closes. A crash or hang in COM therefore cannot
-//! take the agent with it. Windows deletes the copies when the requester ends, so they need no journal.
+//! with a `DriveReply` for each drive, and holds the copies until its input closes. A crash or hang in COM therefore
+//! cannot take the agent with it. Windows deletes the copies when the requester ends, so they need no journal.
 //!
 //! The parent's side uses nothing of Windows, so that it can be tested on Linux.
 
@@ -76,7 +76,8 @@ pub fn take(command: Command, files: Arc<dyn Files>, scope: Scope<'_>, timeout: 
     }
     let copies = ShadowCopies::create(command, files, &drives, timeout);
     for drive in drives {
-        let volume = copies.as_ref().map_or_else(|error| Volume::Failed(error.to_string()), |it| it.volume(drive));
+        let volume =
+            copies.as_ref().map_or_else(|error| Volume::Failed(error.to_string()), |copies| copies.volume(drive));
         snapshots.volumes.insert(PathBuf::from(format!("/{drive}:")), volume);
     }
     if let Ok(copies) = copies {

@@ -59,32 +59,37 @@ pub async fn connect(authority: &str) -> Result<Connected, TunnelError> {
 /// Connects through the proxy, or directly if the proxy accepts no connection. A proxy's refusal is final.
 #[env::boxed]
 pub async fn connect_with(proxy: Proxy, authority: &str) -> Result<Connected, TunnelError> {
-    let directly = async { connect_directly(authority).await.map(|stream| Connected { stream, proxy: None }) };
+    let direct_attempt = async { connect_directly(authority).await.map(|stream| Connected { stream, proxy: None }) };
     let (Some(address), Some((_, login))) = (proxy.address(), proxy.0) else {
-        return directly.await.map_err(TunnelError::Unreachable);
+        return direct_attempt.await.map_err(TunnelError::Unreachable);
     };
     let obstructed = |reason: String| TunnelError::Obstructed(format!("the proxy {address} {reason}"));
-    let neither =
-        |proxy: String, direct: String| obstructed(format!("cannot be reached ({proxy}), and without it: {direct}"));
+    let both_failed = |proxy: String, direct_reason: String| {
+        obstructed(format!("cannot be reached ({proxy}), and without it: {direct_reason}"))
+    };
 
     let mut to_proxy = pin!(connect_directly(&address));
     let stream = match tokio::time::timeout(PROXY_HEAD_START, &mut to_proxy).await {
         Ok(Ok(stream)) => stream,
-        Ok(Err(reason)) => return directly.await.map_err(|direct| neither(reason, direct)),
+        Ok(Err(reason)) => return direct_attempt.await.map_err(|direct_reason| both_failed(reason, direct_reason)),
         // The proxy has had its head start, so a direct connection now races it.
-        Err(_) => match select(to_proxy, pin!(directly)).await {
+        Err(_) => match select(to_proxy, pin!(direct_attempt)).await {
             Either::Left((Ok(stream), _)) => stream,
-            Either::Left((Err(reason), directly)) => return directly.await.map_err(|direct| neither(reason, direct)),
+            Either::Left((Err(reason), direct_attempt)) => {
+                return direct_attempt.await.map_err(|direct_reason| both_failed(reason, direct_reason));
+            }
             Either::Right((Ok(connected), _)) => return Ok(connected),
-            Either::Right((Err(direct), to_proxy)) => to_proxy.await.map_err(|reason| neither(reason, direct))?,
+            Either::Right((Err(direct_reason), to_proxy)) => {
+                to_proxy.await.map_err(|reason| both_failed(reason, direct_reason))?
+            }
         },
     };
     let stream = ask_proxy(stream, login, authority).await.map_err(obstructed)?;
     Ok(Connected { stream, proxy: Some(address.clone()) })
 }
 
-/// Connects to `host:port` without a proxy. The name's addresses are tried concurrently, each `HEAD_START` after the
-/// one before. The error is that of the attempt that failed last.
+/// Connects to `host:port` without a proxy. The name's addresses are tried concurrently, each `ADDRESS_HEAD_START`
+/// after the one before. The error is that of the attempt that failed last.
 pub(crate) async fn connect_directly(authority: &str) -> Result<TcpStream, String> {
     let mut reason = "the host name does not resolve".to_owned();
     let addresses = match tokio::time::timeout(DNS_TIMEOUT, crate::dns::lookup(authority)).await {
@@ -110,10 +115,10 @@ pub(crate) async fn connect_directly(authority: &str) -> Result<TcpStream, Strin
     Err(reason)
 }
 
-/// Has a proxy connect to `to`. The error completes a sentence about the proxy.
-async fn ask_proxy(mut stream: TcpStream, login: Option<HeaderValue>, to: &str) -> Result<TcpStream, String> {
+/// Has a proxy connect to `authority`. The error completes a sentence about the proxy.
+async fn ask_proxy(mut stream: TcpStream, login: Option<HeaderValue>, authority: &str) -> Result<TcpStream, String> {
     let login = login.and_then(|login| Some(format!("Proxy-Authorization: {}\r\n", login.to_str().ok()?)));
-    let request = format!("CONNECT {to} HTTP/1.1\r\nHost: {to}\r\n{}\r\n", login.unwrap_or_default());
+    let request = format!("CONNECT {authority} HTTP/1.1\r\nHost: {authority}\r\n{}\r\n", login.unwrap_or_default());
     let broken = |error: io::Error| format!("did not answer: {error}");
     stream.write_all(request.as_bytes()).await.map_err(broken)?;
     let head = read_head(&mut stream).await.map_err(broken)?;

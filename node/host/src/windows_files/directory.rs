@@ -43,8 +43,8 @@ impl HostHandle {
     }
 
     fn create_dir_with(&self, name: Name<'_>, descriptor: Option<&Descriptor>) -> io::Result<Arc<dyn Directory>> {
-        let made = self.open(name, READ_CONTROL | FILE_WRITE_ATTRIBUTES, Mode::CreateDirectory(descriptor))?;
-        Ok(Arc::new(made.marked_unfinished()))
+        let created = self.open(name, READ_CONTROL | FILE_WRITE_ATTRIBUTES, Mode::CreateDirectory(descriptor))?;
+        Ok(Arc::new(created.marked_unfinished()))
     }
 
     /// Whether the target of a Unix link is evidently a directory. Nothing outside this directory is looked up.
@@ -167,17 +167,17 @@ impl Directory for HostHandle {
     fn link(&self, name: Name<'_>, target: &OsStr, kind: LinkKind) -> io::Result<Box<dyn Handle>> {
         let data = reparse::encode(Path::new(target), kind)?;
         let mode = if kind == LinkKind::File { Mode::CreateFile(None) } else { Mode::CreateDirectory(None) };
-        let mut made = self.open(name, FILE_GENERIC_WRITE | DELETE, mode)?;
-        let error = match file::set_reparse_data(&made.file, &data).and_then(|()| made.basic()) {
+        let mut created = self.open(name, FILE_GENERIC_WRITE | DELETE, mode)?;
+        let error = match file::set_reparse_data(&created.file, &data).and_then(|()| created.basic()) {
             Ok(basic) if reparse::is_link(basic.tag) => {
-                made.file = file::reopen(&made.file, READ_CONTROL)?;
-                return Ok(Box::new(made));
+                created.file = file::reopen(&created.file, READ_CONTROL)?;
+                return Ok(Box::new(created));
             }
             Err(error) if !file::is_unsupported(&error) => error,
             _ => Limitation::Symlink.into(),
         };
         // The first error matters more than an empty entry that stays behind.
-        let _ = file::delete(&made.file);
+        let _ = file::delete(&created.file);
         Err(error)
     }
 

@@ -66,8 +66,8 @@ impl SourceFile for HostSource {
         if !handle::has_holes(&self.basic) {
             return Ok(Some(offset..len));
         }
-        let found = file_info::first_allocated(&self.handle.file, offset..len);
-        Ok(match found.map(|data| data.map(|data| data.start.max(offset)..data.end.min(len))) {
+        let allocated = file_info::first_allocated(&self.handle.file, offset..len);
+        Ok(match allocated.map(|data| data.map(|data| data.start.max(offset)..data.end.min(len))) {
             Ok(data) if !data.as_ref().is_some_and(Range::is_empty) => data,
             // Reading everything is always correct.
             _ => Some(offset..len),

@@ -55,7 +55,7 @@ pub use self::{
     versioning::undelete::{UndeleteError, UndeleteStats},
 };
 #[cfg(fuzzing)]
-pub use self::{stores::listing::page as listing_page, transport::response::failure_in};
+pub use self::{stores::listing::parse_page as listing_page, transport::response::failure_in};
 
 /// Connects to storages over HTTP.
 pub struct S3Storages {

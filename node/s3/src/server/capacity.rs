@@ -20,7 +20,9 @@ fn bytes_below(directory: &Path) -> io::Result<u64> {
     let mut sum = 0_u64;
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
-        let bytes = entry.metadata().and_then(|it| if it.is_dir() { bytes_below(&entry.path()) } else { Ok(it.len()) });
+        let bytes = entry
+            .metadata()
+            .and_then(|metadata| if metadata.is_dir() { bytes_below(&entry.path()) } else { Ok(metadata.len()) });
         match bytes {
             // The storage may be running.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}

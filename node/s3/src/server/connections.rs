@@ -54,15 +54,15 @@ impl Connections {
     }
 
     /// Registers a connection that was just accepted. Returns `None` if it gets no unauthenticated slot.
-    pub fn open(self: &Arc<Self>, from: IpAddr) -> Option<Connection> {
-        let leave = CancellationToken::new();
-        let state = State { slot: Some(self.take_slot(from, &leave)?), is_known: false };
-        Some(Connection { all: self.clone(), from, state: Mutex::new(state), leave })
+    pub fn open(self: &Arc<Self>, peer: IpAddr) -> Option<Connection> {
+        let evict = CancellationToken::new();
+        let state = State { slot: Some(self.take_slot(peer, &evict)?), is_known: false };
+        Some(Connection { all: self.clone(), from: peer, state: Mutex::new(state), leave: evict })
     }
 
     /// Takes an unauthenticated slot, possibly by evicting its holder.
-    fn take_slot(&self, from: IpAddr, leave: &CancellationToken) -> Option<u64> {
-        let slot = lock(&self.unauthenticated).take(leave.clone(), from, self.clock.monotonic())?;
+    fn take_slot(&self, peer: IpAddr, evict: &CancellationToken) -> Option<u64> {
+        let slot = lock(&self.unauthenticated).take(evict.clone(), peer, self.clock.monotonic())?;
         slot.evicted.inspect(CancellationToken::cancel);
         Some(slot.number)
     }

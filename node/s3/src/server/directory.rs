@@ -3,7 +3,7 @@
 //! Layout: `lock`, `drafts/<number>`, `trash/`, `buckets/<bucket>/<key>=`. The final `=`,
 //! which no key contains, tells the object `a` from the directory of `a/b`.
 //!
-//! Invariant: every name below `buckets` was checked by `Key` or `is_bucket`, so
+//! Invariant: every name below `buckets` was checked by `BucketKey` or `is_bucket`, so
 //! nothing leads out of the directory; and every file there is complete.
 
 use std::{
@@ -189,12 +189,12 @@ impl Directory {
     /// Whether an object exists. If so, syncs its directory: the caller will treat it as durable, but its uploader may
     /// not have synced yet.
     pub fn has(&self, bucket: &str, key: &Key) -> io::Result<bool> {
-        let mut found = self.facts(bucket, key);
-        if self.is_remote && found.is_ok() {
+        let mut metadata = self.facts(bucket, key);
+        if self.is_remote && metadata.is_ok() {
             // The mount's cache may remember a file that somebody has deleted. Opening it asks the remote.
-            found = self.open_object(bucket, key).map(|(_, facts)| facts);
+            metadata = self.open_object(bucket, key).map(|(_, object_metadata)| object_metadata);
         }
-        match found {
+        match metadata {
             Ok(_) => sync_dir(parent(&self.object(bucket, key)?)?).map(|()| true),
             Err(error) if error.kind() == io::ErrorKind::NotFound && self.has_bucket(bucket) => Ok(false),
             Err(error) => Err(error),
@@ -233,8 +233,8 @@ impl Directory {
     /// Opens an object for reading; `NotFound` if there is none.
     pub fn open_object(&self, bucket: &str, key: &Key) -> io::Result<(File, Facts)> {
         let file = open_without_atime(&self.object(bucket, key)?)?;
-        let facts = Facts::of(&file.metadata()?)?;
-        Ok((file, facts))
+        let object_metadata = Facts::of(&file.metadata()?)?;
+        Ok((file, object_metadata))
     }
 
     /// Moves an object to the trash, durably. It is no error if there is none.
@@ -285,9 +285,9 @@ pub fn parent(path: &Path) -> io::Result<&Path> {
     path.parent().ok_or_else(|| io::ErrorKind::InvalidInput.into())
 }
 
-/// Adds the matching objects below `path`, whose keys start with `above`, to `page` in key order until it is full. With
-/// `reads_ahead`, subdirectories are fetched in concurrent batches, for a remote mount.
-fn walk(path: &Path, above: &str, query: &Query, reads_ahead: bool, page: &mut Page) -> io::Result<()> {
+/// Adds the matching objects below `path`, whose keys start with `key_prefix`, to `page` in key order until it is full.
+/// With `reads_ahead`, subdirectories are fetched in concurrent batches, for a remote mount.
+fn walk(path: &Path, key_prefix: &str, query: &Query, reads_ahead: bool, page: &mut Page) -> io::Result<()> {
     // With a slash behind each directory, the order of these is the order of the keys.
     let mut entries: Vec<Reverse<String>> = Vec::new();
     for entry in fs::read_dir(path)? {
@@ -299,36 +299,36 @@ fn walk(path: &Path, above: &str, query: &Query, reads_ahead: bool, page: &mut P
             kind => kind?.is_dir(),
         };
         let key = match name.strip_suffix(OBJECT) {
-            _ if is_dir => format!("{above}{name}/"),
-            Some(name) => format!("{above}{name}"),
+            _ if is_dir => format!("{key_prefix}{name}/"),
+            Some(name) => format!("{key_prefix}{name}"),
             None => continue,
         };
         if query.may_list(&key) {
             entries.push(Reverse(key));
         }
     }
-    let mut unread = Vec::new();
+    let mut subdirectories = Vec::new();
     if reads_ahead {
-        unread.extend(
-            entries.iter().filter_map(|key| key.0[above.len()..].strip_suffix('/')).map(|name| path.join(name)),
+        subdirectories.extend(
+            entries.iter().filter_map(|key| key.0[key_prefix.len()..].strip_suffix('/')).map(|name| path.join(name)),
         );
-        unread.sort_unstable();
+        subdirectories.sort_unstable();
     }
-    let mut batches = unread.chunks(READ_AHEAD_DIRECTORIES);
-    let mut visited = 0_usize;
+    let mut batches = subdirectories.chunks(READ_AHEAD_DIRECTORIES);
+    let mut visited_count = 0_usize;
     // Each page rereads its directories and needs few of their entries, so a heap avoids a full sort.
     let mut entries = BinaryHeap::from(entries);
     while let Some(Reverse(entry)) = entries.pop()
         && !page.more
     {
-        let name = &entry[above.len()..];
+        let name = &entry[key_prefix.len()..];
         if let Some(name) = name.strip_suffix('/') {
-            if visited.is_multiple_of(READ_AHEAD_DIRECTORIES)
+            if visited_count.is_multiple_of(READ_AHEAD_DIRECTORIES)
                 && let Some(batch) = batches.next().filter(|batch| batch.len() > 1)
             {
                 remote::read_ahead(batch);
             }
-            visited += 1;
+            visited_count += 1;
             walk(&path.join(name), &entry, query, reads_ahead, page)?;
             continue;
         }

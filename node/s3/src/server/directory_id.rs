@@ -20,17 +20,19 @@ const REMEMBERED: &str = "storage-id";
 /// Fails unless the directory has the id that this node remembers. A node that remembers none adopts the directory's
 /// id, or creates one. Call it before anything in the directory is used.
 pub fn recognise(path: &Path, disk: &dyn Disk, rng: &dyn Rng) -> io::Result<()> {
-    let found = if path.is_dir() { absent(DataDir::open(path)?.read(FILE))? } else { None };
-    let remembered = absent(disk.read(REMEMBERED))?;
-    match (found, remembered) {
-        (Some(found), Some(remembered)) if found == remembered => Ok(()),
-        (Some(found), None) => disk.replace(REMEMBERED, &found),
+    let directory_id = if path.is_dir() { absent(DataDir::open(path)?.read(FILE))? } else { None };
+    let remembered_id = absent(disk.read(REMEMBERED))?;
+    match (directory_id, remembered_id) {
+        (Some(directory_id), Some(remembered_id)) if directory_id == remembered_id => Ok(()),
+        (Some(directory_id), None) => disk.replace(REMEMBERED, &directory_id),
         (None, None) => {
             let id = HEXLOWER.encode(&rng.array::<16>()).into_bytes();
             DataDir::open(path)?.replace(FILE, &id)?;
             disk.replace(REMEMBERED, &id)
         }
-        (found, Some(_)) => Err(io::Error::new(io::ErrorKind::InvalidData, refusal(path, disk, found.is_some()))),
+        (directory_id, Some(_)) => {
+            Err(io::Error::new(io::ErrorKind::InvalidData, refusal(path, disk, directory_id.is_some())))
+        }
     }
 }
 

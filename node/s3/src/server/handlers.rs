@@ -163,20 +163,20 @@ impl S3 for Handlers {
         let read = self.reads.begin(format!("{}/{}", input.bucket, input.key))?;
         let opening = read.clone();
         let open = move |directory: &Directory, bucket: &str| opening.during(|| directory.open_object(bucket, &key));
-        let (file, facts) = self.with_on(&*self.reading, &input.bucket, open).await?;
+        let (file, metadata) = self.with_on(&*self.reading, &input.bucket, open).await?;
         let range = match input.range {
-            None => 0..facts.len,
+            None => 0..metadata.len,
             // An empty object has no valid range.
-            Some(_) if facts.len == 0 => return Err(s3_error!(InvalidRange)),
-            Some(range) => range.check(facts.len)?,
+            Some(_) if metadata.len == 0 => return Err(s3_error!(InvalidRange)),
+            Some(range) => range.check(metadata.len)?,
         };
-        let content_range = input.range.map(|_| format!("bytes {}-{}/{}", range.start, range.end - 1, facts.len));
+        let content_range = input.range.map(|_| format!("bytes {}-{}/{}", range.start, range.end - 1, metadata.len));
         Ok(S3Response::new(GetObjectOutput {
             accept_ranges: Some("bytes".into()),
             content_length: Some(signed(range.end - range.start)),
             content_range,
-            e_tag: Some(ETag::Strong(facts.tag())),
-            last_modified: Some(facts.written.into()),
+            e_tag: Some(ETag::Strong(metadata.tag())),
+            last_modified: Some(metadata.written.into()),
             body: Some(send(self.reading.clone(), read, file, range).await?),
             ..Default::default()
         }))
@@ -198,12 +198,12 @@ impl S3 for Handlers {
         let stat = move |directory: &Directory, bucket: &str| {
             Ok((directory.facts(bucket, &key)?, directory.reserve.is_reached(), directory.reserve.space()))
         };
-        let (facts, is_full, space) = self.with(&input.bucket, stat).await?;
+        let (metadata, is_full, space) = self.with(&input.bucket, stat).await?;
         let mut response = S3Response::new(HeadObjectOutput {
             accept_ranges: Some("bytes".into()),
-            content_length: Some(signed(facts.len)),
-            e_tag: Some(ETag::Strong(facts.tag())),
-            last_modified: Some(facts.written.into()),
+            content_length: Some(signed(metadata.len)),
+            e_tag: Some(ETag::Strong(metadata.tag())),
+            last_modified: Some(metadata.written.into()),
             ..Default::default()
         });
         if let Some(space) = space {
@@ -241,7 +241,7 @@ impl S3 for Handlers {
         };
         let max_keys = i32::try_from(query.max).ok();
         let page = self.with(&input.bucket, move |directory, bucket| directory.list(bucket, &query)).await?;
-        let next = if page.more { page.objects.last().map(|(key, _)| key.clone()) } else { None };
+        let next_token = if page.more { page.objects.last().map(|(key, _)| key.clone()) } else { None };
         let contents: Vec<Object> = page.objects.into_iter().map(listed).collect();
         Ok(S3Response::new(ListObjectsV2Output {
             name: Some(input.bucket),
@@ -249,8 +249,8 @@ impl S3 for Handlers {
             max_keys,
             key_count: i32::try_from(contents.len()).ok(),
             continuation_token: input.continuation_token,
-            is_truncated: Some(next.is_some()),
-            next_continuation_token: next,
+            is_truncated: Some(next_token.is_some()),
+            next_continuation_token: next_token,
             contents: Some(contents),
             encoding_type: input.encoding_type,
             ..Default::default()
@@ -294,11 +294,11 @@ async fn gather(body: &mut StreamingBlob) -> S3Result<Vec<Bytes>> {
     Ok(pieces)
 }
 
-fn listed((key, facts): (String, Facts)) -> Object {
+fn listed((key, metadata): (String, Facts)) -> Object {
     Object {
-        e_tag: Some(ETag::Strong(facts.tag())),
-        last_modified: Some(facts.written.into()),
-        size: Some(signed(facts.len)),
+        e_tag: Some(ETag::Strong(metadata.tag())),
+        last_modified: Some(metadata.written.into()),
+        size: Some(signed(metadata.len)),
         key: Some(key),
         ..Default::default()
     }
@@ -314,8 +314,8 @@ fn key_of(text: &str) -> S3Result<Key> {
 }
 
 /// Fails with `NotImplemented` if any flag is true. Each flag says that the request uses an unsupported option.
-fn refuse_any(asked: &[bool]) -> S3Result<()> {
-    if asked.contains(&true) {
+fn refuse_any(uses_option: &[bool]) -> S3Result<()> {
+    if uses_option.contains(&true) {
         Err(s3_error!(NotImplemented, "this storage does not support the request"))
     } else {
         Ok(())

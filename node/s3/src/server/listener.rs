@@ -60,24 +60,24 @@ impl Listener {
     #[env::boxed]
     pub async fn serve(self, grace: Duration) {
         let Self { listener, tls, service, clock, mut stopping } = self;
-        let all = Connections::new(clock.clone());
-        let mut connections = JoinSet::new();
+        let limiter = Connections::new(clock.clone());
+        let mut tasks = JoinSet::new();
         loop {
             let accepted = tokio::select! {
                 _ = stopping.wait_for(|stop| *stop) => break,
                 accepted = async {
-                    all.wait_for_capacity().await;
+                    limiter.wait_for_capacity().await;
                     listener.accept().await
                 } => accepted,
             };
-            while connections.try_join_next().is_some() {}
+            while tasks.try_join_next().is_some() {}
             match accepted {
-                Ok((stream, from)) => {
-                    let Some(connection) = all.open(from.ip()) else { continue };
+                Ok((stream, peer)) => {
+                    let Some(connection) = limiter.open(peer.ip()) else { continue };
                     let tls = tls.clone();
                     let service = service.clone();
                     let stopping = stopping.clone();
-                    connections.spawn(async move {
+                    tasks.spawn(async move {
                         // It counts until its socket is closed.
                         let connection = Arc::new(connection);
                         tokio::select! {
@@ -95,7 +95,7 @@ impl Listener {
         // No new connections from here on.
         drop(listener);
         // Dropping the set aborts the remaining connections.
-        let _ = timeout(grace, async { while connections.join_next().await.is_some() {} }).await;
+        let _ = timeout(grace, async { while tasks.join_next().await.is_some() {} }).await;
     }
 }
 
@@ -111,11 +111,11 @@ async fn welcome(
         tracing::debug!(target: "node::s3_server::listener", %error, "cannot set the socket options of a connection");
     }
     let Some(tls) = tls else { return serve_one(stream, service, stopping, connection).await };
-    let shaken = tokio::select! {
+    let handshake = tokio::select! {
         _ = stopping.wait_for(|stop| *stop) => return,
-        shaken = timeout(HANDSHAKE, tls.accept(stream)) => shaken,
+        handshake = timeout(HANDSHAKE, tls.accept(stream)) => handshake,
     };
-    match shaken {
+    match handshake {
         Ok(Ok(stream)) => serve_one(stream, service, stopping, connection).await,
         Ok(Err(error)) => tracing::debug!(target: "node::s3_server::listener", %error, "a TLS handshake failed"),
         Err(_) => tracing::debug!(target: "node::s3_server::listener", "a TLS handshake timed out"),
@@ -170,7 +170,7 @@ async fn answer(
     connection: Arc<Connection>,
 ) -> Result<HttpResponse, HttpError> {
     let (mut parts, body) = request.into_parts();
-    let uploads = parts.method == Method::PUT;
+    let is_upload = parts.method == Method::PUT;
     let mut response = match admission::check(&parts) {
         Ok(()) => {
             connection.begin();
@@ -192,7 +192,7 @@ async fn answer(
             refusal.to_http_response().map_err(|error| HttpError::new(Box::new(error)))?
         }
     };
-    if uploads && !response.status().is_success() {
+    if is_upload && !response.status().is_success() {
         // The body may not have been read, and then the connection is of no further use.
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }

@@ -53,8 +53,8 @@ pub struct Read {
 }
 
 impl Reads {
-    /// Starts a read of an object. Fails with `SlowDown` if `READS_MAX` threads are reading it already, so that threads
-    /// remain for other objects.
+    /// Starts a read of an object. Fails with `SlowDown` if `READS_PER_OBJECT_MAX` threads are reading it already, so
+    /// that threads remain for other objects.
     pub fn begin(&self, object: String) -> S3Result<Read> {
         let mut reads = self.threads.lock().unwrap_or_else(PoisonError::into_inner);
         if reads.len() >= 2 * STORAGE_CONNECTIONS_MAX {
@@ -90,8 +90,8 @@ impl Read {
     fn record_failure(&self, piece: Range<u64>, error: &io::Error) {
         let failure = (self.object.clone(), piece);
         let mut failed = self.failed.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(known) = failed.iter().position(|known| *known == failure) {
-            failed.remove(known);
+        if let Some(index) = failed.iter().position(|earlier| *earlier == failure) {
+            failed.remove(index);
         } else {
             let (object, piece) = &failure;
             tracing::error!(target: "node::s3_server::handlers", object, ?piece, %error, "{READ_FAILED}");

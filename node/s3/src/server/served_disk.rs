@@ -30,7 +30,8 @@ impl ServedDisk {
 
     /// Whether the directory now has another id. An empty mount point has none, and the missing marker reveals it.
     pub fn is_swapped(&self) -> bool {
-        let compare = || self.id.as_ref().is_some_and(|id| read(&self.file).is_some_and(|found| found != *id));
+        let compare =
+            || self.id.as_ref().is_some_and(|id| read(&self.file).is_some_and(|current_id| current_id != *id));
         self.is_swapped.get(|is_swapped| !is_swapped, compare)
     }
 }

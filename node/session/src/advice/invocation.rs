@@ -83,10 +83,10 @@ impl Invocation {
     /// Replaces each `nuthatch` command in a text with its completed form.
     pub(super) fn render(&self, scope: Scope, mut text: &str) -> String {
         let mut rendered = String::new();
-        while let Some(found) = sentences::find(text) {
-            rendered += &text[..found.range.start];
-            rendered += self.complete(scope, &found.words).as_deref().unwrap_or(&text[found.range.clone()]);
-            text = &text[found.range.end..];
+        while let Some(command) = sentences::find(text) {
+            rendered += &text[..command.range.start];
+            rendered += self.complete(scope, &command.words).as_deref().unwrap_or(&text[command.range.clone()]);
+            text = &text[command.range.end..];
         }
         rendered + text
     }
@@ -115,8 +115,9 @@ impl Invocation {
         if option(advised.definition, name).is_none() || advised.has(name) {
             return false;
         }
-        let are_both_in =
-            |group: &str| self.path.first().is_some_and(|it| it == group) && advised.path.first() == Some(&group);
+        let are_both_in = |group: &str| {
+            self.path.first().is_some_and(|own_group| own_group == group) && advised.path.first() == Some(&group)
+        };
         match name {
             "home" => true,
             _ if scope == Scope::Fleet => false,
@@ -147,7 +148,9 @@ impl<'a> Advised<'a> {
     }
 
     fn has(&self, name: &str) -> bool {
-        self.words.iter().any(|word| word.strip_prefix("--").and_then(|it| it.split('=').next()) == Some(name))
+        self.words
+            .iter()
+            .any(|word| word.strip_prefix("--").and_then(|option_text| option_text.split('=').next()) == Some(name))
     }
 
     /// Whether it ends with an option whose value the reader appends.
@@ -185,6 +188,6 @@ fn typed(arg: &Arg, matches: &ArgMatches) -> Option<(String, String)> {
         let looks_like_option = value.len() > 1 && value.as_encoded_bytes().starts_with(b"-");
         format!("--{name}{}{}", if looks_like_option { '=' } else { ' ' }, path_word(value))
     };
-    let each: Vec<String> = matches.get_raw(arg.get_id().as_str())?.map(with_value).collect();
-    Some((name.to_owned(), each.join(" ")))
+    let occurrences: Vec<String> = matches.get_raw(arg.get_id().as_str())?.map(with_value).collect();
+    Some((name.to_owned(), occurrences.join(" ")))
 }

@@ -30,9 +30,9 @@ impl NewCluster<'_> {
     #[env::boxed]
     pub async fn make(&self, home: &Path) -> Result<(PublicKey, Keyset), CliError> {
         let real = operator_env(home).await?;
-        let made = self.make_in(&real, home).await;
+        let created = self.make_in(&real, home).await;
         real.close().await;
-        made
+        created
     }
 
     async fn make_in(&self, real: &crate::real_env::RealEnv, path: &Path) -> Result<(PublicKey, Keyset), CliError> {

@@ -47,28 +47,28 @@ impl NewToken<'_> {
         let domain = session.domain(self.domain).await?;
         let secrets = session.secrets(&domain).await?;
         let expires = expiry(session, self.lasts).await?;
-        let new = actors_operator::NewToken {
+        let new_token = actors_operator::NewToken {
             name: self.name.into(),
             uses: self.uses,
             expires,
             domain: domain.id,
             tags: self.tags.to_vec(),
         };
-        Ok((session.operator.add_token(new, &secrets).await?, expires.0))
+        Ok((session.operator.add_token(new_token, &secrets).await?, expires.0))
     }
 }
 
 /// The time at which a new token with this lifetime expires. Fails if that has passed in the cluster.
 #[env::boxed]
-pub async fn expiry(session: &OperatorSession, lasts: Duration) -> Result<UnixMillis, CliError> {
+pub async fn expiry(session: &OperatorSession, lifetime: Duration) -> Result<UnixMillis, CliError> {
     let now = session.env().clock.now();
-    let expires = UnixMillis(now.0.saturating_add(u64::try_from(lasts.as_millis()).unwrap_or(u64::MAX)));
-    let time = session.operator.call(wire::Status {}).await?.decided;
-    if expires <= time {
+    let expires = UnixMillis(now.0.saturating_add(u64::try_from(lifetime.as_millis()).unwrap_or(u64::MAX)));
+    let cluster_time = session.operator.call(wire::Status {}).await?.decided;
+    if expires <= cluster_time {
         return Err(CliError::invalid(format!(
             "the token would already be expired: this machine's clock shows {}, but the cluster's time is {}",
             human::time(now),
-            human::time(time)
+            human::time(cluster_time)
         ))
         .hint(format!("Run {} to see which clock is wrong.", command!("nuthatch cluster status"))));
     }

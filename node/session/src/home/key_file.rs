@@ -64,7 +64,7 @@ impl EncryptedKeyFile {
     pub fn seal(
         kind: KeyKind,
         seed: &[u8; 32],
-        first: Option<PublicKey>,
+        first_root: Option<PublicKey>,
         passphrase: &Passphrase,
         rng: &dyn Rng,
     ) -> Result<Self, Failure> {
@@ -77,7 +77,7 @@ impl EncryptedKeyFile {
             kind: format!("nuthatch {}", kind.name()),
             version: VERSION,
             public: public.to_string(),
-            first: first.map(|first| first.to_string()),
+            first: first_root.map(|first_root| first_root.to_string()),
             kdf,
             sealed: HEXLOWER.encode(&buffer),
         })
@@ -86,11 +86,11 @@ impl EncryptedKeyFile {
     /// A root key in binary: its form, the key derivation, the encrypted seed, and the public keys.
     pub(super) fn to_bytes(&self) -> Result<Vec<u8>, Failure> {
         let sealed = HEXLOWER.decode(self.sealed.as_bytes()).ok().filter(|sealed| sealed.len() == SEALED_BYTES);
-        let first: Option<PublicKey> = self.first.as_deref().map(str::parse).transpose().map_err(|_| damaged())?;
-        let mut bytes = vec![if first.is_some() { LATER_ROOT } else { FIRST_ROOT }];
+        let first_root: Option<PublicKey> = self.first.as_deref().map(str::parse).transpose().map_err(|_| damaged())?;
+        let mut bytes = vec![if first_root.is_some() { LATER_ROOT } else { FIRST_ROOT }];
         bytes.extend(self.kdf.to_bytes()?);
         bytes.extend(sealed.ok_or_else(damaged)?);
-        bytes.extend([self.public()?].into_iter().chain(first).flat_map(|key| key.0));
+        bytes.extend([self.public()?].into_iter().chain(first_root).flat_map(|key| key.0));
         Ok(bytes)
     }
 
@@ -105,12 +105,12 @@ impl EncryptedKeyFile {
             let (kdf, rest) = rest.split_first_chunk()?;
             let (sealed, rest) = rest.split_first_chunk::<SEALED_BYTES>()?;
             let (public, rest) = rest.split_first_chunk()?;
-            let first = if *form == LATER_ROOT { Some(PublicKey(*rest.first_chunk()?)) } else { None };
+            let first_root = if *form == LATER_ROOT { Some(PublicKey(*rest.first_chunk()?)) } else { None };
             Some(Self {
                 kind: format!("nuthatch {}", KeyKind::Root.name()),
                 version: VERSION,
                 public: PublicKey(*public).to_string(),
-                first: first.map(|first| first.to_string()),
+                first: first_root.map(|first_root| first_root.to_string()),
                 kdf: Kdf::from_bytes(kdf),
                 sealed: HEXLOWER.encode(sealed),
             })
@@ -125,9 +125,9 @@ impl EncryptedKeyFile {
 
     /// The trust anchors that follow from this file alone.
     pub fn trust(&self, addresses: Vec<String>) -> Result<Trust, Failure> {
-        let first: Option<PublicKey> = self.first.as_deref().map(str::parse).transpose().map_err(|_| damaged())?;
+        let first_root: Option<PublicKey> = self.first.as_deref().map(str::parse).transpose().map_err(|_| damaged())?;
         let public = self.public()?;
-        Ok(Trust { later_root: first.map(|_| public), ..Trust::new(first.unwrap_or(public), 0, addresses) })
+        Ok(Trust { later_root: first_root.map(|_| public), ..Trust::new(first_root.unwrap_or(public), 0, addresses) })
     }
 
     /// Decrypts the key.

@@ -238,8 +238,8 @@ impl Home {
             Err(error) => return Err(self.failure("read", &error)),
         };
         let damaged = |error: serde_json::Error| self.damaged(name, &error.to_string());
-        let found = serde_json::from_slice::<Versioned>(&bytes).map_err(damaged)?.version;
-        if found < VERSION {
+        let file_version = serde_json::from_slice::<Versioned>(&bytes).map_err(damaged)?.version;
+        if file_version < VERSION {
             return Err(Failure::invalid(format!(
                 "{}/{name} is in format 1, which predates the first release: set up a new cluster, and import each \
                  client's snapshots with {import}",
@@ -247,9 +247,9 @@ impl Home {
                 import = command!("nuthatch import nuthatch-v1")
             )));
         }
-        if found != VERSION {
+        if file_version != VERSION {
             return Err(Failure::invalid(format!(
-                "{}/{name} has version {found}, but this program knows {VERSION}: update nuthatch",
+                "{}/{name} has version {file_version}, but this program knows {VERSION}: update nuthatch",
                 self.location()
             )));
         }

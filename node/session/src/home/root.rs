@@ -15,9 +15,14 @@ impl Home {
         self.key_in(ROOT, None, passphrase, rng)
     }
 
-    /// Creates or decrypts the next root key of the cluster whose first root key is `first`.
-    pub fn next_root_key(&self, first: PublicKey, passphrase: &Passphrase, rng: &dyn Rng) -> Result<Signer, Failure> {
-        self.key_in(NEXT, Some(first), passphrase, rng).map_err(|failure| match self.disk.exists(NEXT) {
+    /// Creates or decrypts the next root key of the cluster whose first root key is `first_root`.
+    pub fn next_root_key(
+        &self,
+        first_root: PublicKey,
+        passphrase: &Passphrase,
+        rng: &dyn Rng,
+    ) -> Result<Signer, Failure> {
+        self.key_in(NEXT, Some(first_root), passphrase, rng).map_err(|failure| match self.disk.exists(NEXT) {
             Ok(true) => Failure::new(
                 failure.code,
                 format!(
@@ -44,12 +49,12 @@ impl Home {
         self.disk.exists(NEXT).unwrap_or(false)
     }
 
-    /// Decrypts the root key in the file `name`, or creates it there if the file is missing. `first` is the cluster's
-    /// first root key, if the new one is a later one.
+    /// Decrypts the root key in the file `name`, or creates it there if the file is missing. `first_root` is the
+    /// cluster's first root key, if the new one is a later one.
     fn key_in(
         &self,
         name: &str,
-        first: Option<PublicKey>,
+        first_root: Option<PublicKey>,
         passphrase: &Passphrase,
         rng: &dyn Rng,
     ) -> Result<Signer, Failure> {
@@ -57,7 +62,7 @@ impl Home {
             return encrypted.open(KeyKind::Root, passphrase);
         }
         let seed = zeroize::Zeroizing::new(rng.array::<32>());
-        self.write(name, &EncryptedKeyFile::seal(KeyKind::Root, &seed, first, passphrase, rng)?)?;
+        self.write(name, &EncryptedKeyFile::seal(KeyKind::Root, &seed, first_root, passphrase, rng)?)?;
         Ok(Signer::from_seed(&seed))
     }
 
@@ -74,10 +79,10 @@ impl Home {
 
     /// Installs a root key, and keeps the previous one in a separate file.
     pub fn put_root_key(&self, encrypted: &EncryptedKeyFile) -> Result<(), Failure> {
-        if let Some(before) = self.read::<EncryptedKeyFile>(ROOT)?
-            && before.public()? != encrypted.public()?
+        if let Some(previous) = self.read::<EncryptedKeyFile>(ROOT)?
+            && previous.public()? != encrypted.public()?
         {
-            self.write(&format!("root-{}.json", before.public()?.short()), &before)?;
+            self.write(&format!("root-{}.json", previous.public()?.short()), &previous)?;
         }
         self.write(ROOT, encrypted)
     }

@@ -25,22 +25,23 @@ pub struct OldKitOnly {
 pub fn old_kit_only(used: &UsedStorages) -> Vec<OldKitOnly> {
     let of_storage = |storage: &Storage| {
         let is_current = storage.repository == used.current;
-        let ended = "permanently, because this machine no longer backs up to that storage";
+        let permanently = "permanently, because this machine no longer backs up to that storage";
         let name = safe(&storage.name);
-        let until = if is_current { "until this machine's next backup" } else { ended };
-        let mut all = vec![OldKitOnly { name: storage.name.clone(), text: format!("the storage {name}, {until}") }];
+        let until = if is_current { "until this machine's next backup" } else { permanently };
+        let mut locations =
+            vec![OldKitOnly { name: storage.name.clone(), text: format!("the storage {name}, {until}") }];
         for copy in storage.copies() {
             let until = if !is_current {
-                ended
+                permanently
             } else if copy.settings.is_disk() {
                 "until its disk is plugged in and has received that backup"
             } else {
                 "until it has received that backup"
             };
             let text = format!("its copy {}, {until}", safe(&copy.storage.name));
-            all.push(OldKitOnly { name: copy.storage.name, text });
+            locations.push(OldKitOnly { name: copy.storage.name, text });
         }
-        all
+        locations
     };
     used.with_snapshots.iter().flat_map(of_storage).collect()
 }

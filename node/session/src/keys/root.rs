@@ -63,11 +63,13 @@ impl RootCopy {
         let mut cluster_name = "cluster".to_owned();
         match home.admin() {
             Ok((_, cluster)) if cluster.trust()?.root == trust.root => {
-                let before = cluster.trust()?;
+                let stored_trust = cluster.trust()?;
                 cluster_name = cluster.name;
-                trust.keyset_floor = before.keyset_floor;
-                trust.later_root = before.later_root;
-                trust.addresses.extend(before.addresses.into_iter().filter(|address| !addresses.contains(address)));
+                trust.keyset_floor = stored_trust.keyset_floor;
+                trust.later_root = stored_trust.later_root;
+                trust
+                    .addresses
+                    .extend(stored_trust.addresses.into_iter().filter(|address| !addresses.contains(address)));
             }
             // No cluster has answered this directory yet, so an attempt with the wrong key must not tie it to one.
             Ok((_, cluster)) if cluster.trust()?.keyset_floor == 0 && !home.has_root_key() => {}

@@ -19,13 +19,13 @@ const LISTED_MAX: usize = 5;
 /// The digits of an id that a message shows.
 const DIGITS_SHOWN: usize = 12;
 
-/// Returns the one item with this name, id or id prefix. `kind` is the item's noun in messages, and `list` is the
-/// command that lists all items.
+/// Returns the one item with this name, id or id prefix. `kind` is the item's noun in messages, and `list_command` is
+/// the command that lists all items.
 pub fn choose<'a, T>(
     items: &'a [T],
     wanted: &str,
     kind: &str,
-    list: &str,
+    list_command: &str,
     name: impl Fn(&T) -> &str,
     id: impl Fn(&T) -> String,
 ) -> Result<&'a T, CliError> {
@@ -34,11 +34,12 @@ pub fn choose<'a, T>(
         return Ok(one);
     }
     let is_meant = |item: &&T| name(item) == wanted || wanted.len() >= DIGITS_MIN && id(item).starts_with(wanted);
-    let found: Vec<&T> = items.iter().filter(is_meant).collect();
-    match found.as_slice() {
+    let matching: Vec<&T> = items.iter().filter(is_meant).collect();
+    match matching.as_slice() {
         [one] => Ok(one),
-        [] => Err(CliError::not_found(format!("there is no {kind} {wanted:?}"))
-            .hint(format!("Run `{list}` to see them all. Give a name, or at least {DIGITS_MIN} digits of an id."))),
+        [] => Err(CliError::not_found(format!("there is no {kind} {wanted:?}")).hint(format!(
+            "Run `{list_command}` to see them all. Give a name, or at least {DIGITS_MIN} digits of an id."
+        ))),
         several => {
             let ids: Vec<String> =
                 several.iter().take(LISTED_MAX).map(|item| id(item)[..DIGITS_SHOWN].to_owned()).collect();
@@ -57,22 +58,22 @@ pub struct Preview<T> {
     would: Vec<String>,
 }
 
-/// Returns true if `yes` is set. Otherwise prints a preview of the steps in `would`.
-pub fn decided(output: Output, yes: bool, would: &[String], object: impl Serialize) -> bool {
+/// Returns true if `yes` is set. Otherwise prints a preview of the steps in `steps`.
+pub fn decided(output: Output, yes: bool, steps: &[String], object: impl Serialize) -> bool {
     if yes {
         return true;
     }
-    let preview = Preview { object, acted: false, would: would.to_vec() };
-    output.result(preview, || format!("{}\nNothing was changed. Add --yes to do it.", listed(would)));
+    let preview = Preview { object, acted: false, would: steps.to_vec() };
+    output.result(preview, || format!("{}\nNothing was changed. Add --yes to do it.", listed(steps)));
     false
 }
 
 /// Like [`decided`], but asks at a terminal. This suits commands whose input is tedious to type again.
-pub fn confirmed(output: Output, yes: bool, would: &[String], object: impl Serialize) -> bool {
+pub fn confirmed(output: Output, yes: bool, steps: &[String], object: impl Serialize) -> bool {
     if yes || !input::can_ask(output) {
-        return decided(output, yes, would, object);
+        return decided(output, yes, steps, object);
     }
-    say(&listed(would));
+    say(&listed(steps));
     let agrees = input::agrees("Continue?");
     if !agrees {
         say("Nothing was changed.");
@@ -80,26 +81,27 @@ pub fn confirmed(output: Output, yes: bool, would: &[String], object: impl Seria
     agrees
 }
 
-fn listed(would: &[String]) -> String {
-    let lines: Vec<String> = would.iter().map(|line| format!("  - {line}")).collect();
+fn listed(steps: &[String]) -> String {
+    let lines: Vec<String> = steps.iter().map(|line| format!("  - {line}")).collect();
     format!("This would:\n{}", lines.join("\n"))
 }
 
-/// Returns the value of the option `--what`, or else the only name in `all`. The command `make` creates an item.
+/// Returns the value of the option `--NOUN`, or else the only name in `names`. The command `create_command` creates an
+/// item.
 pub async fn named_or_only(
     named: Option<&str>,
-    all: impl Future<Output = Result<Vec<String>, CliError>>,
-    what: &str,
-    make: &str,
+    names: impl Future<Output = Result<Vec<String>, CliError>>,
+    noun: &str,
+    create_command: &str,
 ) -> Result<String, CliError> {
     if let Some(name) = named {
         return Ok(name.into());
     }
-    match &all.await?[..] {
+    match &names.await?[..] {
         [only] => Ok(only.clone()),
-        [] => Err(CliError::not_found(format!("there is no {what} yet"))
-            .hint(format!("Run {} first.", command!("nuthatch").words(make)))),
-        several => Err(CliError::usage(format!("there are several {what}s; choose one with --{what}: {several:?}"))),
+        [] => Err(CliError::not_found(format!("there is no {noun} yet"))
+            .hint(format!("Run {} first.", command!("nuthatch").words(create_command)))),
+        several => Err(CliError::usage(format!("there are several {noun}s; choose one with --{noun}: {several:?}"))),
     }
 }
 

@@ -20,22 +20,29 @@ pub fn among<'a>(clients: &'a [ClientStatus], wanted: &str) -> Result<&'a Client
     let has_current_match = clients.iter().any(|client| is_named(client) && !client.is_ended());
     let is_superseded = |client: &ClientStatus| has_current_match && is_named(client) && client.is_ended();
     let candidates: Vec<_> = clients.iter().filter(|client| !is_superseded(client)).collect();
-    choose::choose(&candidates, wanted, "client", LIST, |it| &it.enrollment.name, |it| it.enrollment.client.to_string())
-        .copied()
+    choose::choose(
+        &candidates,
+        wanted,
+        "client",
+        LIST,
+        |client| &client.enrollment.name,
+        |client| client.enrollment.client.to_string(),
+    )
+    .copied()
 }
 
 /// Like [`among`], but refuses a name that was reused after a revocation. This is for commands that are as likely to
 /// mean the revoked machine, such as those that hand over or delete the backups of a person who has left.
 pub fn only_among<'a>(clients: &'a [ClientStatus], wanted: &str) -> Result<&'a ClientStatus, CliError> {
-    let found = among(clients, wanted)?;
-    let id = found.enrollment.client;
+    let selected = among(clients, wanted)?;
+    let id = selected.enrollment.client;
     let revoked: Vec<String> = clients
         .iter()
         .filter(|client| client.enrollment.name == wanted && client.is_ended() && client.snapshots > 0)
         .map(|client| client.enrollment.client.short())
         .collect();
-    if revoked.is_empty() || found.is_ended() || found.enrollment.name != wanted {
-        return Ok(found);
+    if revoked.is_empty() || selected.is_ended() || selected.enrollment.name != wanted {
+        return Ok(selected);
     }
     Err(CliError::invalid(format!("{wanted:?} is the name of a current machine and of a revoked one")).hint(format!(
         "Give an id instead. Current: {}. Revoked: {}.",

@@ -67,5 +67,12 @@ pub async fn domains(session: &OperatorSession) -> Result<Vec<Domain>, CliError>
 
 /// Returns the one domain that a person means by a name or an id.
 pub fn among<'a>(domains: &'a [Domain], wanted: &str) -> Result<&'a Domain, CliError> {
-    choose::choose(domains, wanted, "domain", "nuthatch domain list", |it| &it.name, |it| it.id.to_string())
+    choose::choose(
+        domains,
+        wanted,
+        "domain",
+        "nuthatch domain list",
+        |domain| &domain.name,
+        |domain| domain.id.to_string(),
+    )
 }

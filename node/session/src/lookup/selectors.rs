@@ -51,20 +51,20 @@ impl<'a> Names<'a> {
 
     /// The machine with exactly this name, unless a tag or a domain has it too.
     async fn machine(&self, name: &str) -> Result<Selector, CliError> {
-        let all = self.clients().await?;
-        if !all.iter().any(|client| client.enrollment.name == name) {
+        let all_clients = self.clients().await?;
+        if !all_clients.iter().any(|client| client.enrollment.name == name) {
             return Err(invalid(name));
         }
         let tags = |client: &ClientStatus| client.health().map(|health| health.tags).unwrap_or_default();
-        let other = if all.iter().flat_map(tags).any(|tag| tag == name) {
+        let other_kind = if all_clients.iter().flat_map(tags).any(|tag| tag == name) {
             "tag"
         } else if self.domains().await?.iter().any(|domain| domain.name == name) {
             "domain"
         } else {
-            return Ok(Selector::Client(clients::among(all, name)?.enrollment.client));
+            return Ok(Selector::Client(clients::among(all_clients, name)?.enrollment.client));
         };
-        Err(CliError::usage(format!("{name:?} is the name of a machine and of a {other}"))
-            .hint(format!("Write client:NAME or {other}:NAME.")))
+        Err(CliError::usage(format!("{name:?} is the name of a machine and of a {other_kind}"))
+            .hint(format!("Write client:NAME or {other_kind}:NAME.")))
     }
 
     /// Formats a selector as `parse` reads it, with an id if the name is ambiguous or unknown.
@@ -76,7 +76,7 @@ impl<'a> Names<'a> {
             Selector::Domain(id) => {
                 let all = self.domains().await.unwrap_or_default();
                 match all.iter().find(|domain| domain.id == *id) {
-                    Some(found) if domain::among(all, &found.name).is_ok() => format!("domain:{}", found.name),
+                    Some(named) if domain::among(all, &named.name).is_ok() => format!("domain:{}", named.name),
                     _ => format!("domain:{id}"),
                 }
             }
@@ -84,7 +84,7 @@ impl<'a> Names<'a> {
                 let all = self.clients().await.unwrap_or_default();
                 let client = all.iter().find(|client| client.enrollment.client == *id);
                 let selects_it =
-                    |name: &str| clients::among(all, name).is_ok_and(|meant| meant.enrollment.client == *id);
+                    |name: &str| clients::among(all, name).is_ok_and(|selected| selected.enrollment.client == *id);
                 match client {
                     Some(client) if selects_it(&client.enrollment.name) => format!("client:{}", client.enrollment.name),
                     _ => format!("client:{id}"),

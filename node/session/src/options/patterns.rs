@@ -108,11 +108,11 @@ impl Shell {
     fn resolve_relative<'a>(&self, body: &'a str, roots: &[&Path]) -> Result<(PathBuf, &'a str), &'static str> {
         let mut base = self.directory.clone().ok_or("the working directory is unknown; write the full path")?;
         let mut rest = body;
-        let mut has_left = false;
+        let mut has_parent_step = false;
         while let Some((dots @ ("." | ".."), after)) = rest.split_once('/') {
             if dots == ".." {
                 base.pop();
-                has_left = true;
+                has_parent_step = true;
             }
             rest = after;
         }
@@ -126,7 +126,7 @@ impl Shell {
                 return Ok((root.join(below), rest));
             }
         }
-        Ok((if has_left { base } else { "/".into() }, rest))
+        Ok((if has_parent_step { base } else { "/".into() }, rest))
     }
 }
 

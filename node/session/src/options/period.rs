@@ -81,7 +81,7 @@ impl Period {
 
     /// Parses a duration such as `3d`, `2w` or `5 minutes`.
     fn ago(text: &str) -> Option<Duration> {
-        let (number, unit) = text.split_at(text.find(|it: char| !it.is_ascii_digit())?);
+        let (number, unit) = text.split_at(text.find(|letter: char| !letter.is_ascii_digit())?);
         let unit = match unit.trim().trim_end_matches('s') {
             "minute" => 60,
             "hour" => 3600,

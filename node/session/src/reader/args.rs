@@ -127,16 +127,16 @@ impl ReadArgs {
         } else if let Some((address, options)) = location {
             Box::pin(self.open_storage(address, &options, purpose, output)).await?
         } else if let Some(mut source) = Box::pin(self.kit.open(&self.data, output)).await? {
-            let chosen = match &self.from_copy {
+            let copy_selected = match &self.from_copy {
                 Some(name) => source.reader.read_from_copy(name).await,
                 None => Ok(()),
             };
-            source.erased().unless_failed(chosen).await?
+            source.erased().unless_failed(copy_selected).await?
         } else {
             Box::pin(self.open_client(purpose)).await?
         };
-        let has_job = require_job(&mut *source.reader, filter.job.as_ref()).await;
-        let source = source.unless_failed(has_job).await?;
+        let job_checked = require_job(&mut *source.reader, filter.job.as_ref()).await;
+        let source = source.unless_failed(job_checked).await?;
         Ok(ReaderSession::new(source, filter, Reporter::new(output, self.options())))
     }
 
@@ -161,11 +161,11 @@ impl ReadArgs {
         if purpose != Purpose::Verify {
             session.client.link().accept_isolated();
         }
-        let chosen = match &self.from_copy {
+        let copy_selected = match &self.from_copy {
             Some(name) => session.client.read_from_copy(name).await,
             None => Ok(()),
         };
-        Ok(Source::of_client(session).unless_failed(chosen).await?)
+        Ok(Source::of_client(session).unless_failed(copy_selected).await?)
     }
 
     /// Opens a reader directly on a bucket, a directory or a remote, with the keys of `--kit-file` or else those in the
@@ -179,8 +179,8 @@ impl ReadArgs {
     ) -> Result<Source, CliError> {
         let (storage, credential, remote) = if RemoteAddress::is_meant(address) {
             let remote = Box::pin(OpenRemote::open(&RemoteAddress::parse(address)?)).await?;
-            let found = read_source(&remote.repository_parent().to_string_lossy(), options).await;
-            let (storage, credential) = found.map_err(|_| remote.not_a_copy())?;
+            let located = read_source(&remote.repository_parent().to_string_lossy(), options).await;
+            let (storage, credential) = located.map_err(|_| remote.not_a_copy())?;
             (storage, credential, Some(remote))
         } else {
             let (storage, credential) = read_source(address, options).await?;

@@ -32,8 +32,8 @@ fn pick(machines: &StoredMachines, wanted: Option<&str>, output: Output) -> Resu
     if let Some(wanted) = wanted {
         return find(machines, wanted);
     }
-    let all = machines.list();
-    if let [only] = all[..] {
+    let readable = machines.list();
+    if let [only] = readable[..] {
         // The user may have another machine in mind, and must not take these files for its files.
         if let Some(others) = others(machines) {
             output.note(&format!("Note: {others}"));
@@ -47,16 +47,17 @@ fn pick(machines: &StoredMachines, wanted: Option<&str>, output: Output) -> Resu
     say(&listing(machines));
     loop {
         match find(machines, &input::ask("Which machine?", None)?) {
-            Ok(found) => return Ok(found),
+            Ok(selected) => return Ok(selected),
             Err(error) => say(&error.to_string()),
         }
     }
 }
 
 fn find(machines: &StoredMachines, wanted: &str) -> Result<(String, ClientId), CliError> {
-    let all = machines.list();
-    let found = choose(&all, wanted, "machine", "", |machine| &machine.name, |machine| machine.client.to_string());
-    found.map(|machine| (machine.name.clone(), machine.client)).map_err(|error| error.hint(listing(machines)))
+    let readable = machines.list();
+    let selected =
+        choose(&readable, wanted, "machine", "", |machine| &machine.name, |machine| machine.client.to_string());
+    selected.map(|machine| (machine.name.clone(), machine.client)).map_err(|error| error.hint(listing(machines)))
 }
 
 /// Names the machines that the recovery key reads.

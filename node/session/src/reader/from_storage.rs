@@ -154,7 +154,7 @@ async fn open_with_kit(
     kits: &[RingOpener],
     output: Output,
 ) -> Result<StorageReader, RepoError> {
-    let mut failed = None;
+    let mut not_found = None;
     for (index, kit) in kits.iter().enumerate() {
         match StorageReader::of_rings(env, storage, credential, kit).await {
             Ok(reader) => {
@@ -169,9 +169,9 @@ async fn open_with_kit(
                 return Ok(reader);
             }
             // The newest kit may have no snapshot yet. If no kit has any, the error is about the newest.
-            Err(error) if error.kind == Kind::NotFound => failed = failed.or(Some(error)),
+            Err(error) if error.kind == Kind::NotFound => not_found = not_found.or(Some(error)),
             Err(error) => return Err(error),
         }
     }
-    Err(failed.unwrap_or_else(|| RepoError::invalid("there is no recovery kit")))
+    Err(not_found.unwrap_or_else(|| RepoError::invalid("there is no recovery kit")))
 }

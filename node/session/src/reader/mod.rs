@@ -133,10 +133,10 @@ impl ReaderSession {
         Ok(records)
     }
 
-    /// Closes the session, and returns the command's result as its cautions affect it. An error in `done` takes
+    /// Closes the session, and returns the command's result as its cautions affect it. An error in `result` takes
     /// precedence over an error in closing.
     #[env::boxed]
-    pub async fn close(&self, done: Result<Exit, CliError>) -> Result<Exit, CliError> {
+    pub async fn close(&self, result: Result<Exit, CliError>) -> Result<Exit, CliError> {
         // A command that has found no snapshot has not shown this caution yet, and it may be the reason.
         let is_isolated = self.catalog.reader().await.is_ok_and(|reader| reader.is_isolated());
         if is_isolated {
@@ -149,7 +149,7 @@ impl ReaderSession {
             workspace.close().await;
         }
 
-        let exit = self.cautions.conclude(done)?;
+        let exit = self.cautions.conclude(result)?;
         closed?;
         Ok(exit)
     }

@@ -123,8 +123,9 @@ impl Login<'_> {
         Ok(Remote { address, ..remote })
     }
 
-    /// Tries the login, and fails with advice if it does not work. `adopt` is the command that renews the login.
-    pub async fn check(self, adopt: &str) -> Result<(), CliError> {
+    /// Tries the login, and fails with advice if it does not work. `adopt_command` is the command that renews the
+    /// login.
+    pub async fn check(self, adopt_command: &str) -> Result<(), CliError> {
         // Another user cannot try the login, and must not be told that it fails.
         if !self.file(ACCOUNT).exists() {
             return Ok(());
@@ -134,13 +135,13 @@ impl Login<'_> {
             Ok(()) => return Ok(()),
             Err(Refusal::HostKeyChanged) => {
                 CliError::denied(format!("the host key of {account} has changed")).hint(format!(
-                    "Somebody may be impersonating that server. If its owner has replaced the key, run {adopt}, which \
+                    "Somebody may be impersonating that server. If its owner has replaced the key, run {adopt_command}, which \
                      shows the new fingerprint."
                 ))
             }
             Err(Refusal::KeyNotAccepted) => self.key_not_accepted()?,
             Err(Refusal::Other(why)) => CliError::retry(format!("cannot reach {account}: {why}")).hint(format!(
-                "Run this command again when it is back. If its address or login has changed, use {adopt}."
+                "Run this command again when it is back. If its address or login has changed, use {adopt_command}."
             )),
         })
     }
@@ -221,9 +222,9 @@ impl Login<'_> {
         self.write(RCLONE_CONFIG, &text)
     }
 
-    /// Creates an SSH key if there is none, pins the host key, and tests the login. `expected` is the fingerprint from
-    /// `--host-key`. On a terminal, it retries while the user adds the key to the account.
-    async fn set_up_ssh(self, expected: Option<&str>, output: Output) -> Result<(), CliError> {
+    /// Creates an SSH key if there is none, pins the host key, and tests the login. `expected_fingerprint` is the
+    /// fingerprint from `--host-key`. On a terminal, it retries while the user adds the key to the account.
+    async fn set_up_ssh(self, expected_fingerprint: Option<&str>, output: Output) -> Result<(), CliError> {
         let address = &self.0.address;
         let host_key = HostKey::fetch(address).await?;
         self.write(ACCOUNT, format!("{}\n", address.account).as_bytes())?;
@@ -235,14 +236,16 @@ impl Login<'_> {
             created.map_err(|why| CliError::internal(format!("cannot create an SSH key: {why}")))?;
         }
 
-        let is_known = read(&self.file(KNOWN_HOSTS)).is_ok_and(|known| *known == *host_key.line);
-        if !is_known || expected.is_some() {
-            self.confirm(&host_key, expected, output)?;
+        let is_pinned = read(&self.file(KNOWN_HOSTS)).is_ok_and(|pinned| *pinned == *host_key.line);
+        if !is_pinned || expected_fingerprint.is_some() {
+            self.confirm(&host_key, expected_fingerprint, output)?;
             self.write(KNOWN_HOSTS, &host_key.line)?;
         }
         // This is always a new connection. It stays open for the mounts that follow.
         let socket = self.shared_connection(Supervisor::Command);
-        let options = socket.as_deref().map_or(Vec::new(), |it| vec![it, "-oControlMaster=yes", "-oControlPersist=10"]);
+        let options = socket
+            .as_deref()
+            .map_or(Vec::new(), |control_path| vec![control_path, "-oControlMaster=yes", "-oControlPersist=10"]);
         let mut has_asked = false;
         loop {
             match self.attempt(&options).await {
@@ -265,12 +268,12 @@ impl Login<'_> {
     }
 
     /// Fails unless the user vouches for the host's key.
-    fn confirm(self, key: &HostKey, expected: Option<&str>, output: Output) -> Result<(), CliError> {
+    fn confirm(self, key: &HostKey, expected_fingerprint: Option<&str>, output: Output) -> Result<(), CliError> {
         let HostKey { fingerprint, kind, .. } = key;
         let presented = format!("{} has the host key {fingerprint} {kind}", self.0.address.account);
         let compare = "Compare it with the fingerprint that the server's owner gives you.";
-        match expected.map(|expected| expected.trim().trim_end_matches('=')) {
-            Some(expected) if [expected.to_owned(), format!("SHA256:{expected}")].contains(fingerprint) => Ok(()),
+        match expected_fingerprint.map(|typed| typed.trim().trim_end_matches('=')) {
+            Some(typed) if [typed.to_owned(), format!("SHA256:{typed}")].contains(fingerprint) => Ok(()),
             Some(_) => Err(CliError::denied(format!("{presented}, and --host-key names another"))
                 .hint("Give the fingerprint for that algorithm. If it differs too, this is not the server you mean.")),
             None if input::can_ask(output) => {
@@ -312,18 +315,18 @@ impl Login<'_> {
 
     /// Finds the directory that an SFTP address means. Only its last component is created, so that a mistyped path fails.
     async fn locate(self) -> Result<RemoteAddress, CliError> {
-        let readings = self.0.address.readings();
-        if let Some((found, _)) = Mount::first_existing(readings.clone(), Some(self)).await? {
-            return Ok(found);
+        let candidates = self.0.address.readings();
+        if let Some((existing, _)) = Mount::first_existing(candidates.clone(), Some(self)).await? {
+            return Ok(existing);
         }
-        for reading in &readings {
-            let Some((above, name)) = reading.split_last() else { continue };
-            let Some((_, mount)) = Mount::first_existing(vec![above], Some(self)).await? else { continue };
+        for candidate in &candidates {
+            let Some((parent, name)) = candidate.split_last() else { continue };
+            let Some((_, mount)) = Mount::first_existing(vec![parent], Some(self)).await? else { continue };
             fs::create_dir(mount.point().join(name)).map_err(|error| {
-                CliError::denied(format!("cannot create {reading}: {error}"))
+                CliError::denied(format!("cannot create {candidate}: {error}"))
                     .hint("Choose a directory in which that account may write.")
             })?;
-            return Ok(reading.clone());
+            return Ok(candidate.clone());
         }
         Err(CliError::not_found(format!("neither {} nor the directory above it exists", self.0.address))
             .hint("Check the path, or create the directory on the server. Nothing was added."))

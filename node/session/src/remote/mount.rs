@@ -99,8 +99,10 @@ impl Mount {
         for address in addresses {
             programs::require(&address)?;
             // A `TempDir` would delete the remote's files if it were still mounted.
-            let point =
-                tempfile::Builder::new().prefix("nuthatch-remote-").tempdir().and_then(|it| it.keep().canonicalize());
+            let point = tempfile::Builder::new()
+                .prefix("nuthatch-remote-")
+                .tempdir()
+                .and_then(|directory| directory.keep().canonicalize());
             let point = point.map_err(|error| CliError::file("write to", &std::env::temp_dir(), &error))?;
             match Self::start(&address, login, &point, Supervisor::Command).await {
                 Ok(Some(mount)) => return Ok(Some((address, mount))),
@@ -134,8 +136,8 @@ impl Mount {
         let mut mount = Self::spawn(&mut command, point, staging.as_ref(), log.as_ref())
             .map_err(|error| CliError::file("run", Path::new(command.get_program()), &error))?;
 
-        let limit = if login.is_some() { LOGIN_TIMEOUT } else { PROMPT_TIMEOUT };
-        let is_ready = timeout(limit, mount.becomes_ready(first_point)).await;
+        let time_limit = if login.is_some() { LOGIN_TIMEOUT } else { PROMPT_TIMEOUT };
+        let is_ready = timeout(time_limit, mount.becomes_ready(first_point)).await;
         if is_ready.map_err(|_| unreachable_remote(address, &programs::no_answer()))? {
             if let Some(staging) = &staging {
                 let moved = staging.move_to(point).await;

@@ -111,7 +111,8 @@ pub fn reason(errors: &[u8]) -> String {
 pub fn last_mount_error(log: &str) -> Option<String> {
     // rclone also logs what it refuses for lack of a write cache, and the removal of a file whose upload has failed.
     let harmless = [" NOTICE: ", "--vfs-cache-mode", "Dir.Remove error"];
-    let line = log.lines().rfind(|line| !line.trim().is_empty() && !harmless.iter().any(|it| line.contains(it)))?;
+    let line =
+        log.lines().rfind(|line| !line.trim().is_empty() && !harmless.iter().any(|phrase| line.contains(phrase)))?;
     // It quotes a web server's error page before the status.
     Some(reason(line.trim_start_matches("</html>: ").as_bytes()))
 }

@@ -60,9 +60,9 @@ impl From<RunOutcome> for Exit {
 }
 
 /// Converts a run's error. If the user interrupted the run, `hint` says how to continue.
-pub fn stopped(job: &'static str, hint: impl Into<String>) -> impl FnOnce(RepoError) -> CliError {
+pub fn stopped(operation: &'static str, hint: impl Into<String>) -> impl FnOnce(RepoError) -> CliError {
     move |error| match error.kind {
-        Kind::Cancelled => CliError::cancelled(format!("the {job} was stopped")).hint(hint),
+        Kind::Cancelled => CliError::cancelled(format!("the {operation} was stopped")).hint(hint),
         _ => error.into(),
     }
 }

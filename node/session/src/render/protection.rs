@@ -62,20 +62,20 @@ impl Issue {
 /// The health issues that need attention, the worst first, and then the silences, so that none is forgotten. If there
 /// are many, the last item counts the rest.
 pub fn issues(clients: &[ClientStatus]) -> Vec<Issue> {
-    let (mut all, repetitions) = without_repeated_storage_issues(notable_issues(clients));
-    all.sort_by_key(|(_, issue)| Reverse(issue.severity));
+    let (mut client_issues, repetitions) = without_repeated_storage_issues(notable_issues(clients));
+    client_issues.sort_by_key(|(_, issue)| Reverse(issue.severity));
 
     let mut listed = Vec::new();
-    for (name, issue) in all.iter().take(LISTED_MAX) {
+    for (name, issue) in client_issues.iter().take(LISTED_MAX) {
         let label = match repetitions.get(&issue.text) {
             Some(&count) if count > 0 => format!("{name} (and {} more): ", human::count(count)),
             _ => format!("{name}: "),
         };
         listed.push(Issue::new(&label, &Problem::from(issue)));
     }
-    if all.len() > LISTED_MAX {
+    if client_issues.len() > LISTED_MAX {
         listed.push(Issue {
-            text: format!("{} not shown.", human::counted((all.len() - LISTED_MAX) as u64, "more issue")),
+            text: format!("{} not shown.", human::counted((client_issues.len() - LISTED_MAX) as u64, "more issue")),
             next_step: format!(
                 "Run {} to see all issues of a client.",
                 command!("nuthatch client show NAME").as_written()

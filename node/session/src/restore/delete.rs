@@ -64,7 +64,7 @@ impl Deletion {
     pub async fn plan(reader: &mut dyn Reader, request: &RestoreRequest, output: Output) -> Result<Self, CliError> {
         let context = reader.reading(&request.snapshot).await?;
         let cancel = CancellationToken::new();
-        let job = RestoreJob {
+        let run = RestoreJob {
             snapshot: request.snapshot.commit.object,
             segments: reader.segments(&request.snapshot).await?,
             path: request.path.clone(),
@@ -74,9 +74,9 @@ impl Deletion {
             downloads: request.limits.transfers,
             cancel: cancel.clone(),
         };
-        let planning = Box::pin(repo::plan_deletion(context.clone(), job, mount_points(&request.target)?));
-        let shown = Shown { verb: "looking for files to delete", moved: "fetched", bytes_total: None };
-        let planned = follow(output, context.clock.clone(), shown, &Progress::default(), &cancel, planning).await?;
+        let planning = Box::pin(repo::plan_deletion(context.clone(), run, mount_points(&request.target)?));
+        let label = Shown { verb: "looking for files to delete", moved: "fetched", bytes_total: None };
+        let planned = follow(output, context.clock.clone(), label, &Progress::default(), &cancel, planning).await?;
         Ok(Self { context, plan: planned.map_err(stopped("restore", "Nothing was changed."))? })
     }
 
@@ -111,8 +111,8 @@ impl Deletion {
         let cancel = CancellationToken::new();
         let journals = self.plan.stale_journals(restored);
         let deleting = Box::pin(self.plan.execute(&self.context, restored, cancel.clone()));
-        let shown = Shown { verb: "deleting", moved: "fetched", bytes_total: None };
-        let done = follow(output, self.context.clock.clone(), shown, &Progress::default(), &cancel, deleting).await?;
+        let label = Shown { verb: "deleting", moved: "fetched", bytes_total: None };
+        let done = follow(output, self.context.clock.clone(), label, &Progress::default(), &cancel, deleting).await?;
         let hint = "All files were restored, and some were deleted. Run the command again to delete the rest.";
         let outcome = done.map_err(stopped("deletion", hint))?;
         if outcome.as_ref().is_some_and(|deleted| has_deleted_journals(deleted, &journals)) {

@@ -33,16 +33,17 @@ pub struct DeviceRequest<'a> {
 /// Whether a path leads to a block device. This only chooses the kind of restore, which resolves the path safely.
 /// Fails for a device that does not exist, because the restore would create a directory or a file in its place.
 pub fn is_block_device(path: &Path) -> Result<bool, CliError> {
-    let found = protocol::path::to_host(path).metadata();
-    if found.is_err() && repo::is_device_path(path) {
+    let metadata = protocol::path::to_host(path).metadata();
+    if metadata.is_err() && repo::is_device_path(path) {
         return Err(CliError::not_found(format!("there is no device {}", safe_path(path)))
             .hint("Create or activate it, or restore to a directory outside /dev."));
     }
     #[cfg(unix)]
-    let is_device = |found: std::fs::Metadata| std::os::unix::fs::FileTypeExt::is_block_device(&found.file_type());
+    let is_device =
+        |metadata: std::fs::Metadata| std::os::unix::fs::FileTypeExt::is_block_device(&metadata.file_type());
     #[cfg(not(unix))]
     let is_device = |_| false;
-    Ok(found.is_ok_and(is_device))
+    Ok(metadata.is_ok_and(is_device))
 }
 
 /// Checks the device, asks unless the user has agreed already, and writes the image.
@@ -55,20 +56,20 @@ pub async fn restore(
     let view = session.catalog.view(snapshot).await?;
     let commit = snapshot.commit.object;
     let opening = DeviceRestore::open(view, commit, request.image, request.device, request.trusts_directories);
-    let job = Box::pin(opening).await?;
+    let device_restore = Box::pin(opening).await?;
     // These may be a reason not to overwrite the device.
-    summary::left(job.preview(), output);
-    note_never_saved(job.preview().never_saved, output);
+    summary::left(device_restore.preview(), output);
+    note_never_saved(device_restore.preview().never_saved, output);
     if request.is_dry_run {
-        return Ok(job.preview().clone());
+        return Ok(device_restore.preview().clone());
     }
 
     let device = safe_path(request.device);
-    let image_bytes = job.preview().bytes;
+    let image_bytes = device_restore.preview().bytes;
     if !request.is_confirmed {
         let warning = format!(
             "{device} is a block device of {}. Writing the image {} ({}) to it destroys the data on it",
-            human::bytes(job.device_bytes()),
+            human::bytes(device_restore.device_bytes()),
             safe_path(request.image),
             human::bytes(image_bytes)
         );
@@ -77,9 +78,9 @@ pub async fn restore(
 
     let progress = Progress::default();
     let cancel = CancellationToken::new();
-    let shown = Shown { verb: "writing the device", moved: "fetched", bytes_total: Some(image_bytes) };
-    let writing = Box::pin(job.run(&progress, &cancel));
-    let done = follow(output, session.env().clock.clone(), shown, &progress, &cancel, writing).await?;
+    let label = Shown { verb: "writing the device", moved: "fetched", bytes_total: Some(image_bytes) };
+    let writing = Box::pin(device_restore.run(&progress, &cancel));
+    let done = follow(output, session.env().clock.clone(), label, &progress, &cancel, writing).await?;
     done.map_err(|error| {
         let advice = match error.kind {
             Kind::Corrupt | Kind::NotFound => {

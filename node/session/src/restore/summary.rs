@@ -168,7 +168,7 @@ pub fn left(outcome: &RestoreOutcome, output: Output) {
     }
 }
 
-/// The notes that [`left`] prints.
+/// The notes that [`omitted`] prints.
 pub fn notes(outcome: &RestoreOutcome) -> Vec<String> {
     let mut notes = Vec::new();
     for path in &outcome.torn_files {
@@ -207,16 +207,16 @@ pub fn notes(outcome: &RestoreOutcome) -> Vec<String> {
             safe_path(path)
         ));
     }
-    let left = &outcome.left;
+    let omitted = &outcome.left;
     let restriction = if outcome.stores_no_owners { "the destination does not accept" } else { "only root may set" };
-    if left.owners > 0 {
-        let set_ids = match left.set_ids {
+    if omitted.owners > 0 {
+        let set_ids = match omitted.set_ids {
             0 => String::new(),
             count => format!(" The setuid and setgid bits of {} were dropped.", human::counted(count, "file")),
         };
         notes.push(format!(
             "The owner or group of {} has changed, because {restriction} other owners.{set_ids}",
-            human::counted(left.owners, "item")
+            human::counted(omitted.owners, "item")
         ));
     }
     if outcome.renumbered > 0 {
@@ -246,10 +246,10 @@ pub fn notes(outcome: &RestoreOutcome) -> Vec<String> {
             human::counted(outcome.copied, "hard link")
         ));
     }
-    if left.xattrs > 0 {
+    if omitted.xattrs > 0 {
         notes.push(format!(
             "The restore skipped {} that {restriction}.",
-            human::counted(left.xattrs, "extended attribute")
+            human::counted(omitted.xattrs, "extended attribute")
         ));
     }
     if let Some((path, attribute)) = &outcome.unsupported_example {
@@ -260,10 +260,10 @@ pub fn notes(outcome: &RestoreOutcome) -> Vec<String> {
             safe_path(path)
         ));
     }
-    if left.locks > 0 {
+    if omitted.locks > 0 {
         notes.push(format!(
             "The immutable or append-only flag (chattr +i, +a) was not restored on {}, because {restriction} it.",
-            human::counted(left.locks, "item")
+            human::counted(omitted.locks, "item")
         ));
     }
     notes.extend(outcome.limitations.affected.iter().map(|(kind, affected)| limitation_note(*kind, affected)));

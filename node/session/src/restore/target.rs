@@ -101,22 +101,22 @@ pub async fn refuse_collisions(
 ) -> Result<(), CliError> {
     let collisions = Arc::new(Mutex::new(Vec::new()));
     let cancel = CancellationToken::new();
-    let found = collisions.clone();
-    let enough = cancel.clone();
+    let recorded = collisions.clone();
+    let stop_search = cancel.clone();
     request.options.overwrite = Overwrite::Never;
-    request.options.dry_run = Some(Listing::new(move |deed, path| {
+    request.options.dry_run = Some(Listing::new(move |action, path| {
         // Under `Overwrite::Never`, only entries that an interrupted restore has created are adjusted.
-        if matches!(deed, RestoreAction::Made | RestoreAction::Adjusted) {
+        if matches!(action, RestoreAction::Made | RestoreAction::Adjusted) {
             return;
         }
-        let mut found = found.lock().unwrap_or_else(PoisonError::into_inner);
-        if found.len() < COLLISIONS_NAMED_MAX { found.push(safe_path(path)) } else { enough.cancel() }
+        let mut recorded = recorded.lock().unwrap_or_else(PoisonError::into_inner);
+        if recorded.len() < COLLISIONS_NAMED_MAX { recorded.push(safe_path(path)) } else { stop_search.cancel() }
     }));
     let target = safe_path(&request.target);
     let progress = Arc::new(Progress::default());
-    let shown = Shown { verb: "checking the target", moved: "fetched", bytes_total: None };
-    let job = reader.restore(request, progress.clone(), cancel.clone());
-    let done = watch(output, env.clock.clone(), shown, &progress, job).await;
+    let label = Shown { verb: "checking the target", moved: "fetched", bytes_total: None };
+    let dry_run = reader.restore(request, progress.clone(), cancel.clone());
+    let done = watch(output, env.clock.clone(), label, &progress, dry_run).await;
     let collisions = collisions.lock().unwrap_or_else(PoisonError::into_inner).join(", ");
     if collisions.is_empty() {
         return Ok(done.map(drop)?);

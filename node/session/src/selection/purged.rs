@@ -22,11 +22,12 @@ pub fn retention_text(copy: &RetainingCopy, now: UnixMillis) -> String {
     format!("the copy {:?} keeps its data until {bound} {until}, unless an admin has deleted it there early", copy.name)
 }
 
-/// The error for reading a snapshot that was purged `at`.
-pub(super) async fn error(reader: &mut dyn Reader, id: SnapshotId, at: UnixMillis) -> CliError {
+/// The error for reading a snapshot that was purged `purged_at`.
+pub(super) async fn error(reader: &mut dyn Reader, id: SnapshotId, purged_at: UnixMillis) -> CliError {
     let now = SystemClock::new().now();
-    let copies: Vec<_> = reader.copies().await.iter().filter_map(|copy| RetainingCopy::of(copy, at, now)).collect();
-    with_advice(NoMatch::Purged { id, at }.into(), id, &copies, now)
+    let copies: Vec<_> =
+        reader.copies().await.iter().filter_map(|copy| RetainingCopy::of(copy, purged_at, now)).collect();
+    with_advice(NoMatch::Purged { id, at: purged_at }.into(), id, &copies, now)
 }
 
 /// Replaces the advice for damaged data, because the data of a purged snapshot is missing on purpose.
@@ -43,29 +44,29 @@ pub(crate) fn explain_missing_data(error: CliError, id: SnapshotId) -> CliError 
     ))
 }
 
-/// The error for undeleting or pinning a snapshot that was purged `at`.
+/// The error for undeleting or pinning a snapshot that was purged `purged_at`.
 #[env::boxed]
-pub async fn refusal(session: &OperatorSession, snapshot: &SnapshotRecord, at: UnixMillis) -> CliError {
+pub async fn refusal(session: &OperatorSession, snapshot: &SnapshotRecord, purged_at: UnixMillis) -> CliError {
     let now = session.env().clock.now();
-    let copies = retaining_copies(session, snapshot, at, now).await.unwrap_or_default();
+    let copies = retaining_copies(session, snapshot, purged_at, now).await.unwrap_or_default();
     let id = snapshot.id;
     let error = CliError::invalid(format!("snapshot {} was purged, and cannot be undeleted", id.short()));
     with_advice(error, id, &copies, now)
 }
 
-/// The copies that may still have the data of a snapshot that was purged `at`.
+/// The copies that may still have the data of a snapshot that was purged `purged_at`.
 async fn retaining_copies(
     session: &OperatorSession,
     snapshot: &SnapshotRecord,
-    at: UnixMillis,
+    purged_at: UnixMillis,
     now: UnixMillis,
 ) -> Result<Vec<RetainingCopy>, Failure> {
-    let mut found = Vec::new();
+    let mut copies = Vec::new();
     for copy in session.operator.storage(snapshot.repository).await?.copies() {
         let state = session.operator.location_state(snapshot.repository, copy.slot).await?;
-        found.extend(RetainingCopy::of(&copy, at, now).filter(|copy| !copy.is_refuted_by(&state, snapshot.at)));
+        copies.extend(RetainingCopy::of(&copy, purged_at, now).filter(|copy| !copy.is_refuted_by(&state, snapshot.at)));
     }
-    Ok(found)
+    Ok(copies)
 }
 
 fn with_advice(error: CliError, id: SnapshotId, copies: &[RetainingCopy], now: UnixMillis) -> CliError {

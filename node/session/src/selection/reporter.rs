@@ -163,7 +163,7 @@ impl Reporter {
 
     /// Shows the postponed cautions. A success becomes `Exit::FileErrors` if the user has not got the requested files,
     /// and an error about missing data gets other advice if the snapshot was purged.
-    pub fn conclude(&self, done: Result<Exit, CliError>) -> Result<Exit, CliError> {
+    pub fn conclude(&self, result: Result<Exit, CliError>) -> Result<Exit, CliError> {
         let postponed = std::mem::take(&mut self.shown().postponed);
         for caution in &postponed {
             self.show(caution);
@@ -174,7 +174,7 @@ impl Reporter {
             Caution::Purged(id) => purged::explain_missing_data(error, *id),
             _ => error,
         };
-        match done {
+        match result {
             Ok(Exit::Success) if shown.has_fallen_short => Ok(Exit::FileErrors),
             Ok(exit) => Ok(exit),
             Err(error) => Err(shown.cautions.iter().fold(error, explain)),

@@ -110,11 +110,11 @@ impl LogLevel {
 /// Returns the same directive for each current name of its module, if the module has been renamed.
 fn renamed(directive: &str) -> Vec<String> {
     // Submodules follow their parents in the table, so the last match is the most specific.
-    let found = RENAMED.iter().rev().find_map(|(old, current)| {
+    let directives = RENAMED.iter().rev().find_map(|(old, current)| {
         let rest = directive.strip_prefix(old).filter(|rest| rest.is_empty() || rest.starts_with([':', '=', '[']))?;
         Some(current.iter().map(|name| format!("{name}{rest}")).collect())
     });
-    found.unwrap_or_default()
+    directives.unwrap_or_default()
 }
 
 /// Returns the name in `tracing` of a level, which may be written as in syslog and other programs.

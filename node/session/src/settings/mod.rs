@@ -1,6 +1,6 @@
 //! A node's configuration: the TOML file of `nuthatch node run`, validated and completed with defaults.
 //!
-//! Invariant: a `Settings` is valid: units are parsed, secrets are given as files, and no key was ignored.
+//! Invariant: a `NodeSettings` is valid: units are parsed, secrets are given as files, and no key was ignored.
 
 mod log;
 pub mod units;

@@ -106,8 +106,8 @@ struct Profile<'a> {
 impl Profile<'_> {
     fn credential(&self) -> Option<StorageCredential> {
         let value = |key: &str| {
-            let found = self.values.iter().find(|(name, value)| name.eq_ignore_ascii_case(key) && !value.is_empty());
-            found.map(|(_, value)| (*value).to_owned())
+            let pair = self.values.iter().find(|(name, value)| name.eq_ignore_ascii_case(key) && !value.is_empty());
+            pair.map(|(_, value)| (*value).to_owned())
         };
         Some(StorageCredential {
             access_key: value("aws_access_key_id")?,
@@ -119,17 +119,17 @@ impl Profile<'_> {
 
 /// Splits a file into its profiles. Lines above the first heading, as in a file of shell variables, are the default.
 fn profiles(text: &str) -> Vec<Profile<'_>> {
-    let mut all = vec![Profile { name: "default", values: Vec::new() }];
+    let mut sections = vec![Profile { name: "default", values: Vec::new() }];
     for line in text.lines().map(str::trim) {
         if let Some((heading, _)) = line.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
             // In ~/.aws/config a heading is `[profile NAME]`.
             let name = unquoted(heading.trim().trim_start_matches("profile "));
-            all.push(Profile { name, values: Vec::new() });
-        } else if let Some(((key, value), profile)) = line.split_once('=').zip(all.last_mut()) {
+            sections.push(Profile { name, values: Vec::new() });
+        } else if let Some(((key, value), profile)) = line.split_once('=').zip(sections.last_mut()) {
             profile.values.push((key.trim_start_matches("export ").trim(), unquoted(value)));
         }
     }
-    all
+    sections
 }
 
 /// Removes the quotes around a value, and a comment after it.

@@ -48,13 +48,20 @@ pub async fn storages(session: &OperatorSession) -> Result<Vec<Storage>, CliErro
 
 /// Returns the one storage that a person means by a name or a repository id.
 pub fn among<'a>(storages: &'a [Storage], wanted: &str) -> Result<&'a Storage, CliError> {
-    choose::choose(storages, wanted, "storage", "nuthatch storage list", |it| &it.name, |it| it.repository.to_string())
+    choose::choose(
+        storages,
+        wanted,
+        "storage",
+        "nuthatch storage list",
+        |storage| &storage.name,
+        |storage| storage.repository.to_string(),
+    )
 }
 
 /// Returns the named storage, or the only one if no name is given.
-pub fn chosen(known: &[Storage], name: Option<&str>) -> Result<Storage, CliError> {
-    match (name, known) {
-        (Some(name), _) => among(known, name).cloned(),
+pub fn chosen(storages: &[Storage], name: Option<&str>) -> Result<Storage, CliError> {
+    match (name, storages) {
+        (Some(name), _) => among(storages, name).cloned(),
         (None, [one]) => Ok(one.clone()),
         (None, []) => Err(CliError::not_found("there is no storage yet")
             .hint(format!("Add one: {}", command!("nuthatch storage add").line()))),

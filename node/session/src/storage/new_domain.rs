@@ -19,8 +19,8 @@ impl OperatorSession {
         cipher: Cipher,
     ) -> Result<Domain, CliError> {
         let _guard = self.home.lock()?;
-        let known = storages(self).await?;
-        let storage = among(&known, storage)?;
+        let all_storages = storages(self).await?;
+        let storage = among(&all_storages, storage)?;
         if domains(self).await?.iter().any(|domain| domain.name == name) {
             return Err(CliError::invalid(format!("the domain {name:?} already exists: choose another name")));
         }

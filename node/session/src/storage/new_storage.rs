@@ -49,26 +49,27 @@ impl NewStorage {
     }
 
     /// Returns the known storage that is meant, if there is one. A renewal may name it by its id.
-    fn existing<'a>(&self, known: &'a [Storage]) -> Result<Option<&'a Storage>, CliError> {
+    fn existing<'a>(&self, all_storages: &'a [Storage]) -> Result<Option<&'a Storage>, CliError> {
         if !self.adopt && !self.start_over {
-            return Ok(known.iter().find(|known| known.name == self.storage.name));
+            return Ok(all_storages.iter().find(|storage| storage.name == self.storage.name));
         }
-        match among(known, &self.storage.name) {
+        match among(all_storages, &self.storage.name) {
             Err(error) if error.code == ErrorCode::NotFound => Ok(None),
-            found => found.map(Some),
+            selected => selected.map(Some),
         }
     }
 
     /// Refuses a name, a location or an option that conflicts with a copy. `existing` is the storage that is updated.
-    fn check_copies(&self, known: &[Storage], existing: Option<&Storage>) -> Result<(), CliError> {
+    fn check_copies(&self, all_storages: &[Storage], existing: Option<&Storage>) -> Result<(), CliError> {
         let name = &self.storage.name;
-        if let Some(copy) = known.iter().flat_map(Storage::copies).find(|copy| copy.storage.is_at(&self.storage)) {
+        if let Some(copy) = all_storages.iter().flat_map(Storage::copies).find(|copy| copy.storage.is_at(&self.storage))
+        {
             return Err(CliError::invalid(format!("the copy {:?} already uses this location", copy.storage.name))
                 .hint(format!("To store backups there, run {}.", command!("nuthatch storage copy promote"))));
         }
         let uses_name = |storage: &&Storage| storage.locations().iter().any(|location| location.storage.name == *name);
         if existing.is_none()
-            && let Some(storage) = known.iter().find(uses_name)
+            && let Some(storage) = all_storages.iter().find(uses_name)
         {
             return Err(CliError::invalid(format!("{name:?} is a location of the storage {:?}", storage.name)).hint(
                 format!(
@@ -95,15 +96,15 @@ impl NewStorage {
     /// Tries the storage, and adds it.
     pub async fn add(mut self, session: &OperatorSession) -> Result<Added, CliError> {
         let _guard = session.home.lock()?;
-        let known = storages(session).await?;
-        let existing = self.existing(&known)?;
+        let all_storages = storages(session).await?;
+        let existing = self.existing(&all_storages)?;
         match existing {
             Some(existing) => self.inherit(existing),
             None => self.initialize(session.env()),
         }
 
-        self.check_location_is_free(&known, existing)?;
-        self.check_copies(&known, existing)?;
+        self.check_location_is_free(&all_storages, existing)?;
+        self.check_copies(&all_storages, existing)?;
         let expect = self.expected_marker(session, existing).await?;
         let findings = self.probe(session.env(), existing).await?;
         check_consistency(&findings)?;
@@ -129,8 +130,8 @@ impl NewStorage {
         self.storage.set(StorageFlag::Archive, self.allow_archive.unwrap_or(false));
     }
 
-    fn check_location_is_free(&self, known: &[Storage], existing: Option<&Storage>) -> Result<(), CliError> {
-        for other in known {
+    fn check_location_is_free(&self, all_storages: &[Storage], existing: Option<&Storage>) -> Result<(), CliError> {
+        for other in all_storages {
             let is_updated = existing.is_some_and(|existing| existing.repository == other.repository);
             if other.is_at(&self.storage) && !is_updated {
                 return Err(CliError::invalid(format!("the storage {:?} already uses this location", other.name))
@@ -210,8 +211,9 @@ pub fn name_taken(storage: &Storage) -> CliError {
 pub async fn is_reachable(session: &OperatorSession, storage: &Storage) -> Result<bool, CliError> {
     let roster = session.operator.roster().await?;
     let diagnostics = session.operator.ask_each(&roster, wire::GetDiagnostics {}).await;
-    let reaches =
-        |diagnostics: &wire::NodeDiagnostics| diagnostics.unreachable.iter().all(|one| one.storage != storage.name);
+    let reaches = |diagnostics: &wire::NodeDiagnostics| {
+        diagnostics.unreachable.iter().all(|unreachable| unreachable.storage != storage.name)
+    };
     Ok(diagnostics.iter().flatten().any(reaches))
 }
 

@@ -75,21 +75,21 @@ fn domain_json(domain: &DomainPruning) -> DomainUsageJson {
     DomainUsageJson {
         name: domain.name.clone(),
         domain: domain.domain.to_string(),
-        measured_ms: figure(|it| it.at.0),
-        snapshots: figure(|it| it.snapshots),
-        snapshots_forgotten: figure(|it| it.snapshots_forgotten),
-        snapshots_due: figure(|it| it.snapshots_due),
-        bytes_stored: figure(|it| it.stored),
-        bytes_live: figure(|it| it.live),
-        bytes_referenced: figure(|it| it.referenced),
-        bytes_forgotten: figure(|it| it.forgotten),
-        bytes_freeable: figure(|it| it.freeable),
-        bytes_to_copy: figure(|it| it.to_copy),
-        bytes_to_download: figure(|it| control::prune::repack_download(it.to_copy)),
-        bytes_unused: figure(|it| it.unused),
-        bytes_pending: figure(|it| it.pending),
-        bytes_unreadable: figure(|it| it.unreadable),
-        blocked: domain.usage.as_ref().and_then(|it| it.blocked.clone()),
+        measured_ms: figure(|usage| usage.at.0),
+        snapshots: figure(|usage| usage.snapshots),
+        snapshots_forgotten: figure(|usage| usage.snapshots_forgotten),
+        snapshots_due: figure(|usage| usage.snapshots_due),
+        bytes_stored: figure(|usage| usage.stored),
+        bytes_live: figure(|usage| usage.live),
+        bytes_referenced: figure(|usage| usage.referenced),
+        bytes_forgotten: figure(|usage| usage.forgotten),
+        bytes_freeable: figure(|usage| usage.freeable),
+        bytes_to_copy: figure(|usage| usage.to_copy),
+        bytes_to_download: figure(|usage| control::prune::repack_download(usage.to_copy)),
+        bytes_unused: figure(|usage| usage.unused),
+        bytes_pending: figure(|usage| usage.pending),
+        bytes_unreadable: figure(|usage| usage.unreadable),
+        blocked: domain.usage.as_ref().and_then(|usage| usage.blocked.clone()),
         running: domain.is_pruning,
         waiting_until_ms: domain.wait.and_then(|wait| wait.until).map(|until| until.0),
         last_run: domain.last.as_ref().map(|last| LastRunJson {
@@ -119,7 +119,8 @@ pub fn status_text(status: &PruningStatus, storages: &[Storage]) -> String {
         ));
     }
     for StoragePruning { repository, name, schedule, domains, .. } in &status.storages {
-        let is_archive = storages.iter().any(|it| it.repository == *repository && it.has(StorageFlag::Archive));
+        let is_archive =
+            storages.iter().any(|storage| storage.repository == *repository && storage.has(StorageFlag::Archive));
         if status.has_retention && is_archive {
             lines.push(format!("{name:?} is an archive storage, which is never pruned, so no space is freed."));
         } else if status.has_retention && schedule.is_none() && !domains.is_empty() {
@@ -178,7 +179,9 @@ pub fn activity(domain: &DomainPruning) -> Option<(String, String)> {
             let count = format!(" ({} of {})", human::count(progress.done), human::count(progress.total));
             return Some((progress.activity.clone(), count));
         }
-        (None, progress) => progress.as_ref().map(|it| it.activity.clone()).filter(|activity| !activity.is_empty())?,
+        (None, progress) => {
+            progress.as_ref().map(|reported| reported.activity.clone()).filter(|activity| !activity.is_empty())?
+        }
     };
     Some((activity, String::new()))
 }

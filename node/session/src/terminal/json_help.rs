@@ -49,8 +49,8 @@ fn with_keys_of(help: &str, derive_schema: fn(&mut SchemaGenerator) -> Schema) -
 
 /// Lists the keys of a schema, with those of nested objects down to `DEPTH_MAX`. The text is empty if it has no keys.
 fn keys(schema: &Value, depth: usize) -> String {
-    let mut all = Map::new();
-    collect_properties(schema, &mut all);
+    let mut properties = Map::new();
+    collect_properties(schema, &mut properties);
     let describe = |(name, schema): (&String, &Value)| {
         if depth == DEPTH_MAX {
             return name.clone();
@@ -61,15 +61,15 @@ fn keys(schema: &Value, depth: usize) -> String {
             _ => name.clone(),
         }
     };
-    all.iter().map(describe).collect::<Vec<_>>().join(", ")
+    properties.iter().map(describe).collect::<Vec<_>>().join(", ")
 }
 
 /// Collects the properties of an object, including those of all variants of an enum.
-fn collect_properties(schema: &Value, all: &mut Map<String, Value>) {
-    all.extend(schema["properties"].as_object().cloned().unwrap_or_default());
+fn collect_properties(schema: &Value, properties: &mut Map<String, Value>) {
+    properties.extend(schema["properties"].as_object().cloned().unwrap_or_default());
     for variants in ["anyOf", "oneOf", "allOf"].iter().filter_map(|kind| schema[kind].as_array()) {
         for variant in variants {
-            collect_properties(variant, all);
+            collect_properties(variant, properties);
         }
     }
 }

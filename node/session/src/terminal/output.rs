@@ -116,11 +116,11 @@ impl Output {
     fn queue(serialized: serde_json::Result<Value>) {
         match serialized {
             Ok(object) => {
-                let mut all = json!({ "ok": true });
-                if let (Value::Object(all), Value::Object(object)) = (&mut all, object) {
-                    all.extend(object);
+                let mut result = json!({ "ok": true });
+                if let (Value::Object(result), Value::Object(object)) = (&mut result, object) {
+                    result.extend(object);
                 }
-                Stdout::lock().hold(all);
+                Stdout::lock().hold(result);
             }
             Err(error) => Stdout::lock().failed(io::Error::other(error)),
         }

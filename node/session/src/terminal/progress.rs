@@ -42,14 +42,14 @@ pub struct Shown {
 pub async fn follow<F: Future>(
     output: Output,
     clock: Arc<dyn Clock>,
-    shown: Shown,
+    label: Shown,
     progress: &Progress,
     cancel: &CancellationToken,
-    job: F,
+    operation: F,
 ) -> Result<F::Output, CliError> {
     let mut signals =
         StopSignals::listen().map_err(|error| CliError::internal(format!("cannot listen for signals: {error}")))?;
-    let mut watched = pin!(watch(output, clock, shown, progress, job));
+    let mut watched = pin!(watch(output, clock, label, progress, operation));
     loop {
         tokio::select! {
             done = &mut watched => return Ok(done),
@@ -68,15 +68,15 @@ pub async fn follow<F: Future>(
 pub async fn watch<F: Future>(
     output: Output,
     clock: Arc<dyn Clock>,
-    shown: Shown,
+    label: Shown,
     progress: &Progress,
-    job: F,
+    operation: F,
 ) -> F::Output {
-    let view = View::new(output, shown, clock.monotonic());
-    let mut job = pin!(job);
+    let view = View::new(output, label, clock.monotonic());
+    let mut operation = pin!(operation);
     loop {
         tokio::select! {
-            done = &mut job => return done,
+            done = &mut operation => return done,
             () = clock.sleep(view.pause()) => view.show(progress, clock.monotonic()),
         }
     }
@@ -93,14 +93,14 @@ struct View {
 }
 
 impl View {
-    fn new(output: Output, shown: Shown, started: Duration) -> Self {
+    fn new(output: Output, label: Shown, started: Duration) -> Self {
         let watched = output.is_watched() && std::io::stderr().is_terminal();
         let bar = watched
             .then(|| ProgressBar::with_draw_target(Some(100), ProgressDrawTarget::stderr()).with_style(style(false)));
         if bar.is_none() {
-            output.status(shown.verb);
+            output.status(label.verb);
         }
-        Self { output, shown, started, bar, waiting_shown: Cell::new(None), window: RefCell::default() }
+        Self { output, shown: label, started, bar, waiting_shown: Cell::new(None), window: RefCell::default() }
     }
 
     fn pause(&self) -> Duration {
@@ -111,23 +111,23 @@ impl View {
         if self.output.is_json() {
             return;
         }
-        let done = progress.bytes_done();
+        let bytes_done = progress.bytes_done();
         let waiting = progress.waiting();
-        let rate = self.window.borrow_mut().measure(now, done, waiting.is_some());
+        let rate = self.window.borrow_mut().measure(now, bytes_done, waiting.is_some());
         if let Some(waiting) = waiting {
             return self.show_waiting(&waiting, now);
         }
         self.waiting_shown.set(None);
 
         let Shown { verb, moved, bytes_total } = self.shown;
-        let completion = Completion::new(done, bytes_total.or(progress.bytes_expected()), rate);
+        let completion = Completion::new(bytes_done, bytes_total.or(progress.bytes_expected()), rate);
         // The share comes first, because a narrow terminal cuts the line.
         let share = completion.map(|completion| format!("{}; ", activity::share(completion))).unwrap_or_default();
         let mut text = format!(
             "{verb}: {share}{}, {}, {}, {moved} {}",
             human::counted(progress.files.get(), "file"),
-            human::bytes(done),
-            human::speed(done, (now - self.started).as_secs_f64()),
+            human::bytes(bytes_done),
+            human::speed(bytes_done, (now - self.started).as_secs_f64()),
             human::bytes(progress.bytes_transferred()),
         );
         let problems = progress.problems.get();

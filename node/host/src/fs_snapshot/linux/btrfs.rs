@@ -42,54 +42,59 @@ const SUBVOLUME_INODE: u64 = 256;
 const SNAPSHOTS_MAX: usize = 256;
 
 /// Takes the snapshots of one file system. An error means that none was taken.
-pub(super) fn take(job: &mut Job<'_>, candidate: &Candidate<'_>) -> io::Result<()> {
-    job.descriptors.push(candidate.mount.keep_busy()?);
+pub(super) fn take(run: &mut Job<'_>, candidate: &Candidate<'_>) -> io::Result<()> {
+    run.descriptors.push(candidate.mount.keep_busy()?);
     let uuid = uuid_of(&candidate.mount.source)?;
-    let top = job.workspace.mount(&uuid, "btrfs", "subvolid=5", &candidate.mount.source)?;
-    let taken = take_below(job, candidate, uuid, &top);
+    let top_level = run.workspace.mount(&uuid, "btrfs", "subvolid=5", &candidate.mount.source)?;
+    let taken = take_below(run, candidate, uuid, &top_level);
     // The snapshots are usable even if this fails, and the removal at the end tries again.
-    let _ = job.workspace.detach(&top);
+    let _ = run.workspace.detach(&top_level);
     taken
 }
 
 /// Takes the snapshots through the mount of the top level.
-fn take_below(job: &mut Job<'_>, candidate: &Candidate<'_>, uuid: String, top: &Path) -> io::Result<()> {
-    if mount_table::read()?.get(top).is_none_or(|mount| mount.device != candidate.mount.device) {
+fn take_below(run: &mut Job<'_>, candidate: &Candidate<'_>, uuid: String, top_level: &Path) -> io::Result<()> {
+    if mount_table::read()?.get(top_level).is_none_or(|mount| mount.device != candidate.mount.device) {
         return Err(io::Error::other(format!("{} holds another file system", candidate.mount.source)));
     }
-    let subvolumes = list(&job.workspace, top)?;
-    job.journal.record(|locations| locations.btrfs.insert(uuid))?;
-    let holder_path = top.join(job.workspace.directory_name());
-    keeping_mtime(top, || Ok(rustix::fs::mkdir(&holder_path, Mode::RWXU)?))?;
-    let holder = open_holder(&job.workspace, top)?;
+    let subvolumes = list(&run.workspace, top_level)?;
+    run.journal.record(|locations| locations.btrfs.insert(uuid))?;
+    let snapshots_path = top_level.join(run.workspace.directory_name());
+    keeping_mtime(top_level, || Ok(rustix::fs::mkdir(&snapshots_path, Mode::RWXU)?))?;
+    let snapshots_dir = open_holder(&run.workspace, top_level)?;
 
-    let visible = visible_paths(job, candidate, &subvolumes);
+    let visible = visible_paths(run, candidate, &subvolumes);
     for view in &visible {
-        job.volumes.insert(view.path.clone(), Volume::Unneeded);
+        run.volumes.insert(view.path.clone(), Volume::Unneeded);
     }
-    let mut snapshotter =
-        Snapshotter { workspace: &job.workspace, top, holder: &holder, swap_files: swap_files(), attempts: 0 };
-    let mut taken: BTreeMap<&Path, Volume> = BTreeMap::new();
-    for subvolume in needed_subvolumes(job, &visible) {
-        taken.entry(subvolume).or_insert_with(|| snapshotter.snapshot(subvolume).unwrap_or_else(failed));
+    let mut snapshotter = Snapshotter {
+        workspace: &run.workspace,
+        top: top_level,
+        holder: &snapshots_dir,
+        swap_files: swap_files(),
+        attempts: 0,
+    };
+    let mut snapshots: BTreeMap<&Path, Volume> = BTreeMap::new();
+    for subvolume in needed_subvolumes(run, &visible) {
+        snapshots.entry(subvolume).or_insert_with(|| snapshotter.snapshot(subvolume).unwrap_or_else(failed));
     }
 
     for view in &visible {
-        let Some(mut volume) = taken.get(view.subvolume).cloned() else { continue };
+        let Some(mut volume) = snapshots.get(view.subvolume).cloned() else { continue };
         if let Volume::Snapshot { location, .. } = &mut volume {
             location.extend(&view.inside);
         }
-        job.volumes.insert(view.path.clone(), volume);
+        run.volumes.insert(view.path.clone(), volume);
     }
-    job.descriptors.push(holder);
+    run.descriptors.push(snapshots_dir);
     Ok(())
 }
 
 /// The subvolumes that the backup reads, the most important first. One that is visible twice is listed twice.
-fn needed_subvolumes<'a>(job: &Job<'_>, visible: &[Visible<'a>]) -> Vec<&'a Path> {
-    let with_sources = with_sources(&job.volumes, job.scope);
+fn needed_subvolumes<'a>(run: &Job<'_>, visible: &[Visible<'a>]) -> Vec<&'a Path> {
+    let with_sources = with_sources(&run.volumes, run.scope);
     let mut needed: Vec<&Visible<'a>> =
-        visible.iter().filter(|view| with_sources.contains(&view.path) || (job.scope.enters)(&view.path)).collect();
+        visible.iter().filter(|view| with_sources.contains(&view.path) || (run.scope.enters)(&view.path)).collect();
     // The limit must not cost the sources their snapshots.
     needed.sort_by_key(|view| (!with_sources.contains(&view.path), view.path.iter().count()));
     needed.iter().map(|view| view.subvolume).collect()
@@ -148,8 +153,9 @@ fn swap_files() -> BTreeMap<u64, PathBuf> {
 pub fn keep_busy(uuid: &str) -> Option<File> {
     let is_workspace = |name: &OsStr| name.as_bytes().starts_with(DIRECTORY_PREFIX.as_bytes());
     let mounts = mount_table::read().ok()?;
-    let mut own = mounts.values().filter(|mount| mount.file_system == "btrfs" && !mount.point.iter().any(is_workspace));
-    own.find(|mount| uuid_of(&mount.source).is_ok_and(|found| found == uuid))?.keep_busy().ok()
+    let mut own_mounts =
+        mounts.values().filter(|mount| mount.file_system == "btrfs" && !mount.point.iter().any(is_workspace));
+    own_mounts.find(|mount| uuid_of(&mount.source).is_ok_and(|mount_uuid| mount_uuid == uuid))?.keep_busy().ok()
 }
 
 /// A path at which the machine shows a subvolume, or a part of one.
@@ -162,7 +168,7 @@ struct Visible<'a> {
 }
 
 /// The file system's mount points, and the subvolumes that are nested below them.
-fn visible_paths<'a>(job: &Job<'_>, candidate: &Candidate<'_>, subvolumes: &'a BTreeSet<PathBuf>) -> Vec<Visible<'a>> {
+fn visible_paths<'a>(run: &Job<'_>, candidate: &Candidate<'_>, subvolumes: &'a BTreeSet<PathBuf>) -> Vec<Visible<'a>> {
     let mut visible = Vec::new();
     for mount in &candidate.mounts {
         if let Some(subvolume) = mount.root.ancestors().find_map(|above| subvolumes.get(above)) {
@@ -172,7 +178,7 @@ fn visible_paths<'a>(job: &Job<'_>, candidate: &Candidate<'_>, subvolumes: &'a B
         for subvolume in subvolumes.iter().filter(|subvolume| **subvolume != mount.root) {
             let Ok(below) = subvolume.strip_prefix(&mount.root) else { continue };
             let path = mount.point.join(below);
-            if containing(job.mounts, &path).is_some_and(|(point, _)| *point == mount.point) {
+            if containing(run.mounts, &path).is_some_and(|(point, _)| *point == mount.point) {
                 visible.push(Visible { path, subvolume, inside: PathBuf::new() });
             }
         }
@@ -181,34 +187,36 @@ fn visible_paths<'a>(job: &Job<'_>, candidate: &Candidate<'_>, subvolumes: &'a B
 }
 
 /// The paths of all subvolumes, with an empty one for the top level, but without the snapshots of other backups.
-fn list(workspace: &Workspace, top: &Path) -> io::Result<BTreeSet<PathBuf>> {
-    let output = workspace.run(command("btrfs").args(["subvolume", "list"]).arg(top))?;
+fn list(workspace: &Workspace, top_level: &Path) -> io::Result<BTreeSet<PathBuf>> {
+    let output = workspace.run(command("btrfs").args(["subvolume", "list"]).arg(top_level))?;
     // A line is `ID 257 gen 9 top level 5 path NAME`. A name can contain a newline, so each path is verified.
     let names = output.split(|byte| *byte == b'\n').filter_map(|line| line.splitn(9, |byte| *byte == b' ').nth(8));
     let names = names.filter(|name| !name.starts_with(DIRECTORY_PREFIX.as_bytes()));
     let is_subvolume = |path: &PathBuf| {
-        open_below(top, path).and_then(|opened| opened.metadata()).is_ok_and(|found| found.ino() == SUBVOLUME_INODE)
+        open_below(top_level, path)
+            .and_then(|opened| opened.metadata())
+            .is_ok_and(|metadata| metadata.ino() == SUBVOLUME_INODE)
     };
     let paths = names.map(|name| PathBuf::from(OsStr::from_bytes(name)));
-    let top_level = PathBuf::new();
-    Ok(paths.filter(is_subvolume).chain([top_level]).collect())
+    let top_level_subvolume = PathBuf::new();
+    Ok(paths.filter(is_subvolume).chain([top_level_subvolume]).collect())
 }
 
 /// Deletes the workspace's snapshots in one file system.
 pub fn remove(workspace: &Workspace, uuid: &str) -> io::Result<()> {
-    let top = workspace.path.join(Name::new(uuid)?.as_os());
-    if !mount_table::read()?.contains_key(&top) {
+    let top_level = workspace.path.join(Name::new(uuid)?.as_os());
+    if !mount_table::read()?.contains_key(&top_level) {
         let mut devices = fs::read_dir(Path::new(SYSFS).join(uuid).join("devices")).into_iter().flatten().flatten();
         let absent = || io::Error::other(format!("the Btrfs file system {uuid} is not mounted"));
         let device = format!("/dev/{}", devices.next().ok_or_else(absent)?.file_name().to_string_lossy());
         workspace.mount(uuid, "btrfs", "subvolid=5", &device)?;
     }
-    let holder = match open_holder(workspace, &top) {
+    let snapshots_dir = match open_holder(workspace, &top_level) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         opened => opened?,
     };
     let mut snapshots = Vec::new();
-    for entry in fs::read_dir(descriptor_path(&holder))? {
+    for entry in fs::read_dir(descriptor_path(&snapshots_dir))? {
         let entry = entry?;
         if entry.file_name().as_bytes().starts_with(workspace.snapshot_name().as_bytes()) {
             snapshots.push(entry.path());
@@ -217,35 +225,35 @@ pub fn remove(workspace: &Workspace, uuid: &str) -> io::Result<()> {
     if !snapshots.is_empty() {
         workspace.run(command("btrfs").args(["subvolume", "delete"]).args(snapshots))?;
     }
-    keeping_mtime(&top, || fs::remove_dir(top.join(workspace.directory_name())))?;
+    keeping_mtime(&top_level, || fs::remove_dir(top_level.join(workspace.directory_name())))?;
     // Otherwise a power loss could bring back snapshots that the journal no longer lists.
-    Ok(rustix::fs::syncfs(&holder)?)
+    Ok(rustix::fs::syncfs(&snapshots_dir)?)
 }
 
 /// The UUID of the mounted Btrfs file system to which a device path belongs.
 fn uuid_of(device: &str) -> io::Result<String> {
     let unknown = || io::Error::other(format!("its device {device} is not accessible"));
-    let real = fs::canonicalize(device).map_err(|_| unknown())?;
-    let name = real.file_name().ok_or_else(unknown)?;
-    let found = fs::read_dir(SYSFS)?.flatten().find(|entry| entry.path().join("devices").join(name).exists());
-    Ok(found.ok_or_else(unknown)?.file_name().to_string_lossy().into_owned())
+    let real_path = fs::canonicalize(device).map_err(|_| unknown())?;
+    let name = real_path.file_name().ok_or_else(unknown)?;
+    let file_system = fs::read_dir(SYSFS)?.flatten().find(|entry| entry.path().join("devices").join(name).exists());
+    Ok(file_system.ok_or_else(unknown)?.file_name().to_string_lossy().into_owned())
 }
 
 /// Opens the directory of the workspace's snapshots.
-fn open_holder(workspace: &Workspace, top: &Path) -> io::Result<File> {
-    let holder = open_below(top, Path::new(&workspace.directory_name()))?;
-    let found = holder.metadata()?;
-    if found.uid() == 0 && found.mode() & 0o077 == 0 {
-        Ok(holder)
+fn open_holder(workspace: &Workspace, top_level: &Path) -> io::Result<File> {
+    let snapshots_dir = open_below(top_level, Path::new(&workspace.directory_name()))?;
+    let metadata = snapshots_dir.metadata()?;
+    if metadata.uid() == 0 && metadata.mode() & 0o077 == 0 {
+        Ok(snapshots_dir)
     } else {
         Err(io::Error::other(format!("users other than root can open {}", workspace.directory_name())))
     }
 }
 
 /// Opens a directory below the top level without following symbolic links.
-fn open_below(top: &Path, path: &Path) -> io::Result<File> {
+fn open_below(top_level: &Path, path: &Path) -> io::Result<File> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let mut directory = rustix::fs::open(top, flags, Mode::empty())?;
+    let mut directory = rustix::fs::open(top_level, flags, Mode::empty())?;
     for name in path {
         directory = rustix::fs::openat(&directory, Name::new(name)?.as_os(), flags, Mode::empty())?;
     }
@@ -258,8 +266,8 @@ fn descriptor_path(directory: &File) -> PathBuf {
 }
 
 /// Changes an entry of the top directory and resets that directory's modification time, which the backup may store.
-fn keeping_mtime(top: &Path, change: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
-    let directory = open_below(top, Path::new(""))?;
+fn keeping_mtime(top_level: &Path, change: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+    let directory = open_below(top_level, Path::new(""))?;
     let modified = directory.metadata()?.modified()?;
     change()?;
     directory.set_modified(modified)

@@ -108,11 +108,11 @@ pub fn remove_all(disk: &dyn Disk) -> Vec<String> {
 /// Removes as much as possible, and returns the first error.
 fn remove(id: u64, locations: &Locations) -> io::Result<()> {
     let workspace = Workspace::open(id)?;
-    let busy: Vec<_> = locations.btrfs.iter().filter_map(|uuid| btrfs::keep_busy(uuid)).collect();
+    let busy_mounts: Vec<_> = locations.btrfs.iter().filter_map(|uuid| btrfs::keep_busy(uuid)).collect();
     // Btrfs snapshots are deleted through a mount, and the others only without one.
     let mut results: Vec<_> = locations.btrfs.iter().map(|uuid| btrfs::remove(&workspace, uuid)).collect();
     results.push(workspace.unmount_all());
-    drop(busy);
+    drop(busy_mounts);
     for group in &locations.volume_groups {
         results.push(programs::retry(BUSY_TIMEOUT, || lvm::remove(&workspace, group)));
     }

@@ -24,7 +24,7 @@ pub fn on_device(device: &str) -> Option<PathBuf> {
 
 /// Whether a file is on the device with this `MAJOR:MINOR`.
 pub fn is_on_device(path: &Path, device: &str) -> bool {
-    path.metadata().is_ok_and(|found| format!("{}:{}", major(found.dev()), minor(found.dev())) == device)
+    path.metadata().is_ok_and(|metadata| format!("{}:{}", major(metadata.dev()), minor(metadata.dev())) == device)
 }
 
 /// The process of a lock on the device. A line is `1: FLOCK ADVISORY WRITE PROCESS MAJOR:MINOR:INODE 0 EOF`, with

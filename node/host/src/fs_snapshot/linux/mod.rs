@@ -64,19 +64,19 @@ pub fn take(disk: &dyn Disk, scope: Scope<'_>) -> Snapshots {
             return Snapshots { volumes, guard: None };
         }
     };
-    let mut job = Job { scope, mounts: &mounts, disk, journal, workspace, volumes, descriptors: Vec::new() };
-    let of_type = |name: &'static str| candidates.iter().filter(move |it| it.mount.file_system == name);
+    let mut run = Job { scope, mounts: &mounts, disk, journal, workspace, volumes, descriptors: Vec::new() };
+    let of_type = |name: &'static str| candidates.iter().filter(move |candidate| candidate.mount.file_system == name);
     for candidate in of_type("btrfs") {
-        if let Err(error) = btrfs::take(&mut job, candidate) {
-            candidate.fail(&error, &mut job.volumes);
+        if let Err(error) = btrfs::take(&mut run, candidate) {
+            candidate.fail(&error, &mut run.volumes);
         }
     }
-    zfs::take(&mut job, of_type("zfs"));
-    let lvm_snapshots = lvm::take(&mut job, &candidates);
+    zfs::take(&mut run, of_type("zfs"));
+    let lvm_snapshots = lvm::take(&mut run, &candidates);
     // A detached mount is closed before the machine's own mount stops being busy.
-    job.descriptors.reverse();
-    let guard = Guard { _descriptors: job.descriptors, _workspace: job.workspace, lvm_snapshots };
-    Snapshots { volumes: job.volumes, guard: Some(Box::new(guard)) }
+    run.descriptors.reverse();
+    let guard = Guard { _descriptors: run.descriptors, _workspace: run.workspace, lvm_snapshots };
+    Snapshots { volumes: run.volumes, guard: Some(Box::new(guard)) }
 }
 
 /// A file system that the backup reads and that can have snapshots.
@@ -99,9 +99,9 @@ impl Candidate<'_> {
     }
 
     /// Redirects the mounts into a snapshot of the whole file system.
-    fn redirect(&self, method: &'static str, snapshot: &Path, job: &mut Job<'_>) {
+    fn redirect(&self, method: &'static str, snapshot: &Path, run: &mut Job<'_>) {
         for mount in &self.mounts {
-            job.volumes.insert(mount.point.clone(), Volume::Snapshot { method, location: snapshot.join(&mount.root) });
+            run.volumes.insert(mount.point.clone(), Volume::Snapshot { method, location: snapshot.join(&mount.root) });
         }
     }
 }
@@ -188,7 +188,7 @@ fn examine(
             Ok(Some(_)) if name == "ext4" && has_fscrypt(&mount.source) => {
                 unsupported("it has ext4 encryption, whose keys do not apply to a snapshot")
             }
-            found => found.map_err(Volume::Failed),
+            logical_volume => logical_volume.map_err(Volume::Failed),
         },
         name => unsupported(&format!("snapshots of {name} are not supported")),
     }

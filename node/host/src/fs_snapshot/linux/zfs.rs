@@ -67,37 +67,38 @@ fn is_container_root(mount: &Mount) -> bool {
 }
 
 /// Takes and mounts the snapshots of these datasets. Those of one pool are taken by one command, which is atomic.
-pub(super) fn take<'a>(job: &mut Job<'_>, datasets: impl Iterator<Item = &'a Candidate<'a>>) {
+pub(super) fn take<'a>(run: &mut Job<'_>, datasets: impl Iterator<Item = &'a Candidate<'a>>) {
     let mut pools: BTreeMap<&str, Vec<&Candidate<'_>>> = BTreeMap::new();
     for dataset in datasets {
         pools.entry(pool_of(dataset.mount)).or_default().push(dataset);
         // A snapshot lacks the `.zfs` directory, through which a source may lead into another snapshot.
-        let tops = dataset.mounts.iter().filter(|mount| mount.root.as_os_str().is_empty());
-        job.volumes.extend(tops.map(|mount| (mount.point.join(".zfs"), Volume::Unneeded)));
+        let whole_mounts = dataset.mounts.iter().filter(|mount| mount.root.as_os_str().is_empty());
+        run.volumes.extend(whole_mounts.map(|mount| (mount.point.join(".zfs"), Volume::Unneeded)));
     }
-    let name = job.workspace.snapshot_name();
+    let name = run.workspace.snapshot_name();
     for (pool, datasets) in pools {
-        let snapshots: Vec<String> = datasets.iter().map(|it| format!("{}@{name}", it.mount.source)).collect();
-        if let Err(error) = create(job, pool, &snapshots) {
+        let snapshots: Vec<String> =
+            datasets.iter().map(|dataset| format!("{}@{name}", dataset.mount.source)).collect();
+        if let Err(error) = create(run, pool, &snapshots) {
             for dataset in &datasets {
-                dataset.fail(&error, &mut job.volumes);
+                dataset.fail(&error, &mut run.volumes);
             }
             continue;
         }
         for (dataset, snapshot) in datasets.iter().zip(&snapshots) {
-            match job.workspace.mount(&format!("zfs-{}", dataset.mount.device), "zfs", "ro", snapshot) {
-                Ok(point) => dataset.redirect("zfs", &point, job),
-                Err(error) => dataset.fail(&error, &mut job.volumes),
+            match run.workspace.mount(&format!("zfs-{}", dataset.mount.device), "zfs", "ro", snapshot) {
+                Ok(point) => dataset.redirect("zfs", &point, run),
+                Err(error) => dataset.fail(&error, &mut run.volumes),
             }
         }
     }
 }
 
-fn create(job: &mut Job<'_>, pool: &str, snapshots: &[String]) -> io::Result<()> {
+fn create(run: &mut Job<'_>, pool: &str, snapshots: &[String]) -> io::Result<()> {
     // A container often sees datasets whose pool it cannot manage. A journal entry for it could never be cleared.
-    job.workspace.run(command("zfs").args(["list", "-H", "-o", "name", "--", pool]))?;
-    job.journal.record(|locations| locations.zfs_pools.insert(pool.into()))?;
-    job.workspace.run(command("zfs").arg("snapshot").args(snapshots)).map(drop)
+    run.workspace.run(command("zfs").args(["list", "-H", "-o", "name", "--", pool]))?;
+    run.journal.record(|locations| locations.zfs_pools.insert(pool.into()))?;
+    run.workspace.run(command("zfs").arg("snapshot").args(snapshots)).map(drop)
 }
 
 /// Destroys the workspace's snapshots in a pool. The `@` in each name ensures that it is not a dataset.

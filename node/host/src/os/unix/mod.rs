@@ -64,8 +64,8 @@ pub fn shell_home_dir() -> Option<PathBuf> {
     let of_sudo_user = || {
         // A shell that `sudo -i` has started passes these variables on too, and there `~` is root's home.
         let command = std::env::var("SUDO_COMMAND").ok()?;
-        let own = PathBuf::from(std::env::args_os().next()?);
-        if Path::new(command.split(' ').next()?).file_name() != own.file_name() {
+        let own_program = PathBuf::from(std::env::args_os().next()?);
+        if Path::new(command.split(' ').next()?).file_name() != own_program.file_name() {
             return None;
         }
         Some(nix::unistd::User::from_name(&std::env::var("SUDO_USER").ok()?).ok()??.dir)
@@ -85,9 +85,9 @@ pub fn open_for_reading(path: &Path) -> io::Result<File> {
 
 /// The free and total space of a path's file system.
 pub fn space(path: &Path) -> io::Result<DiskSpace> {
-    let found = rustix::fs::statvfs(path)?;
-    let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
-    Ok(DiskSpace { free: bytes(found.f_bavail), total: bytes(found.f_blocks) })
+    let statistics = rustix::fs::statvfs(path)?;
+    let bytes = |blocks: u64| blocks.saturating_mul(statistics.f_frsize);
+    Ok(DiskSpace { free: bytes(statistics.f_bavail), total: bytes(statistics.f_blocks) })
 }
 
 /// The device number of a path's file system.
@@ -97,8 +97,8 @@ pub fn device(path: &Path) -> io::Result<u64> {
 
 /// The device of standard input, if that is a regular file.
 pub fn stdin_device() -> Option<u64> {
-    let found = File::from(io::stdin().as_fd().try_clone_to_owned().ok()?).metadata().ok()?;
-    found.is_file().then(|| found.dev())
+    let metadata = File::from(io::stdin().as_fd().try_clone_to_owned().ok()?).metadata().ok()?;
+    metadata.is_file().then(|| metadata.dev())
 }
 
 /// The absolute path without links.

@@ -27,7 +27,7 @@ pub fn private_dir(path: &Path) -> io::Result<()> {
             private_dir(parent)?;
             match rustix::fs::mkdir(path, Mode::RWXU) {
                 Err(Errno::EXIST) if path.is_dir() => Ok(()),
-                made => made.map_err(io::Error::from).and_then(|()| sync_dir(parent)),
+                created => created.map_err(io::Error::from).and_then(|()| sync_dir(parent)),
             }
         }
         Err(error) => Err(error.into()),
@@ -40,9 +40,9 @@ fn give_to_owner(path: &Path, file: impl AsFd) -> io::Result<()> {
         return Ok(());
     }
     let directory = rustix::fs::stat(parent(path))?;
-    let found = rustix::fs::fstat(&file)?;
+    let metadata = rustix::fs::fstat(&file)?;
     // A file with content or other hard links is not new, and may have been planted to gain ownership of it.
-    let is_new = found.st_uid == 0 && found.st_size == 0 && found.st_nlink == 1;
+    let is_new = metadata.st_uid == 0 && metadata.st_size == 0 && metadata.st_nlink == 1;
     if !is_new || directory.st_uid == 0 || Mode::from_raw_mode(directory.st_mode).intersects(Mode::WGRP | Mode::WOTH) {
         return Ok(());
     }
@@ -101,10 +101,10 @@ pub fn make_private_command(shown_path: &str) -> String {
 pub fn check_trusted(path: &Path) -> io::Result<()> {
     const STICKY: u32 = 0o1000;
     for checked in path.ancestors() {
-        let found = checked.metadata()?;
-        let is_own = found.uid() == 0 || found.uid() == rustix::process::geteuid().as_raw();
+        let metadata = checked.metadata()?;
+        let is_own = metadata.uid() == 0 || metadata.uid() == rustix::process::geteuid().as_raw();
         // In a sticky directory like /tmp, others can create entries but cannot replace ours.
-        let is_closed = found.mode() & 0o022 == 0 || checked != path && found.mode() & STICKY != 0;
+        let is_closed = metadata.mode() & 0o022 == 0 || checked != path && metadata.mode() & STICKY != 0;
         if !is_own || !is_closed {
             return Err(io::Error::other(format!(
                 "users other than root can change {}: run chown root and chmod go-w on it",
@@ -130,14 +130,14 @@ pub(crate) fn try_lock(file: &File) -> io::Result<()> {
 /// Opens a file for writing, or returns `None` unless it is a regular file with a single link.
 pub(crate) fn open_plain_file(path: &Path, create: bool) -> io::Result<Option<File>> {
     let file = open(path, OFlags::RDWR | OFlags::NONBLOCK | if create { OFlags::CREATE } else { OFlags::empty() })?;
-    let found = file.metadata()?;
-    Ok((found.is_file() && found.nlink() == 1).then_some(file))
+    let metadata = file.metadata()?;
+    Ok((metadata.is_file() && metadata.nlink() == 1).then_some(file))
 }
 
 /// Whether a path is a regular file with a single link that belongs to the owner of its directory.
 pub(crate) fn is_own_file(path: &Path) -> io::Result<bool> {
-    let found = path.symlink_metadata()?;
-    Ok(found.is_file() && found.nlink() == 1 && found.uid() == parent(path).metadata()?.uid())
+    let metadata = path.symlink_metadata()?;
+    Ok(metadata.is_file() && metadata.nlink() == 1 && metadata.uid() == parent(path).metadata()?.uid())
 }
 
 /// Writes and flushes a new private file at `temporary`, and renames it over `target`.

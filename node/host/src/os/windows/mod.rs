@@ -161,9 +161,9 @@ pub fn retry_while_in_use<T>(operation: impl Fn() -> io::Result<T>) -> io::Resul
                 return result;
             }
         }
-        let pause = (waited / 2).max(Duration::from_millis(5));
+        let delay = (waited / 2).max(Duration::from_millis(5));
         #[expect(clippy::disallowed_methods, reason = "this is the machine itself, and the caller may block")]
-        std::thread::sleep(pause);
-        waited += pause;
+        std::thread::sleep(delay);
+        waited += delay;
     }
 }

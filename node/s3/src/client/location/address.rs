@@ -100,19 +100,21 @@ impl Bucket {
         let host = self.endpoint.strip_prefix("https://").unwrap_or_default().to_owned();
         let mut host_splits =
             host.match_indices('.').map(|(at, _)| (host[..at].to_owned(), format!("https://{}", &host[at + 1..])));
-        let is_known = |endpoint: &str| endpoint == AWS || region::of_endpoint(endpoint).is_some();
-        if let Some((bucket, endpoint)) = host_splits.find(|(_, endpoint)| is_known(endpoint)) {
+        let is_known_provider = |endpoint: &str| endpoint == AWS || region::of_endpoint(endpoint).is_some();
+        if let Some((bucket, endpoint)) = host_splits.find(|(_, endpoint)| is_known_provider(endpoint)) {
             let prefix = format!("{}/{}", self.name, self.prefix).trim_matches('/').into();
             self = Self { endpoint, virtual_host: !bucket.contains('.'), name: bucket, prefix };
         }
-        for (option, known, given) in [
+        for (option, from_address, given) in [
             ("--bucket", &mut self.name, name.unwrap_or_default()),
             ("--prefix", &mut self.prefix, prefix.trim_matches('/')),
         ] {
-            if known.is_empty() {
-                *known = given.into();
-            } else if !given.is_empty() && given != known {
-                return Err(format!("the address names {known:?}, but {option} is {given:?}: give only one of them"));
+            if from_address.is_empty() {
+                *from_address = given.into();
+            } else if !given.is_empty() && given != from_address {
+                return Err(format!(
+                    "the address names {from_address:?}, but {option} is {given:?}: give only one of them"
+                ));
             }
         }
         if self.name.is_empty() {

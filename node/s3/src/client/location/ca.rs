@@ -9,12 +9,12 @@ pub fn certificates(file: &[u8]) -> Result<Vec<Vec<u8>>, String> {
     if file.starts_with(&[0x30, 0x82]) {
         return Ok(vec![file.to_vec()]);
     }
-    let found: Result<Vec<CertificateDer<'_>>, _> = CertificateDer::pem_slice_iter(file).collect();
-    match found {
-        Ok(found) if found.is_empty() => {
+    let parsed: Result<Vec<CertificateDer<'_>>, _> = CertificateDer::pem_slice_iter(file).collect();
+    match parsed {
+        Ok(parsed) if parsed.is_empty() => {
             Err("it holds no certificate: expected -----BEGIN CERTIFICATE-----, or DER".into())
         }
-        Ok(found) => Ok(found.into_iter().map(|certificate| certificate.to_vec()).collect()),
+        Ok(parsed) => Ok(parsed.into_iter().map(|certificate| certificate.to_vec()).collect()),
         Err(error) => Err(format!("its certificates cannot be read: {error}")),
     }
 }

@@ -127,16 +127,16 @@ impl BucketLocation {
 
 /// Returns whether the endpoint uses TLS, and its `host[:port]` without a default port.
 fn server(endpoint: &str, allows_http: bool) -> Result<(bool, String), StoreError> {
-    let what_to_do = "expected https://host[:port]";
+    let expected_form = "expected https://host[:port]";
     let uri: Uri = match endpoint.trim_end_matches('/').parse() {
         Ok(uri) => uri,
-        Err(error) => return invalid(format!("{endpoint:?} is not an address ({error}): {what_to_do}")),
+        Err(error) => return invalid(format!("{endpoint:?} is not an address ({error}): {expected_form}")),
     };
     let (Some(scheme), Some(authority)) = (uri.scheme_str(), uri.authority()) else {
-        return invalid(format!("{endpoint:?} is not an address: {what_to_do}"));
+        return invalid(format!("{endpoint:?} is not an address: {expected_form}"));
     };
     if authority.as_str().contains('@') || uri.path() != "/" || uri.query().is_some() {
-        return invalid(format!("{endpoint:?} must contain only the server's address: {what_to_do}"));
+        return invalid(format!("{endpoint:?} must contain only the server's address: {expected_form}"));
     }
     let host = authority.host().to_ascii_lowercase();
     let (tls, usual_port) = match scheme {
@@ -148,7 +148,7 @@ fn server(endpoint: &str, allows_http: bool) -> Result<(bool, String), StoreErro
                  --allow-http. {PLAIN_HTTP_RISK}"
             ));
         }
-        _ => return invalid(format!("{endpoint:?}: {scheme} is not HTTP: {what_to_do}")),
+        _ => return invalid(format!("{endpoint:?}: {scheme} is not HTTP: {expected_form}")),
     };
     Ok(match authority.port_u16() {
         Some(port) if port != usual_port => (tls, format!("{host}:{port}")),

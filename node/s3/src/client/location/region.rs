@@ -68,7 +68,7 @@ pub fn of_environment() -> Option<String> {
     ["AWS_REGION", "AWS_DEFAULT_REGION"]
         .into_iter()
         .filter_map(|name| std::env::var(name).ok())
-        .find(|it| is_region(it))
+        .find(|region| is_region(region))
 }
 
 /// Sets the region of a new record. The one that the user has `given` wins. The one `inherited` from the environment is
@@ -98,7 +98,7 @@ pub async fn ask(store: &S3ObjectStore) -> Option<String> {
     }
     let header = response.headers().get("x-amz-bucket-region").and_then(|value| value.to_str().ok()).map(str::to_owned);
     let body = error_of(&store.line, WHAT, response).await;
-    header.or_else(|| element(&String::from_utf8_lossy(&body), "Region")).filter(|it| is_region(it))
+    header.or_else(|| element(&String::from_utf8_lossy(&body), "Region")).filter(|region| is_region(region))
 }
 
 /// Sets a storage's region. AWS serves a bucket only at the endpoint of its region.

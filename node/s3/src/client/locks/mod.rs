@@ -129,7 +129,7 @@ impl LockedBucket<'_> {
     async fn read_sample(&self, report: LockReport) -> Result<LockReport, LockError> {
         let marker = self.read_marker(report).await?;
         let mut sample = Vec::new();
-        let mut seen: u64 = 0;
+        let mut seen_count: u64 = 0;
         let mut listing = Histories::below(self.store, &DIRECTORIES)?;
         while let Some(page) = self.next_objects(&mut listing).await? {
             for history in page {
@@ -137,10 +137,10 @@ impl LockedBucket<'_> {
                 let Some(oldest) = history.versions.into_iter().min_by_key(|version| version.last_modified) else {
                     continue;
                 };
-                seen += 1;
+                seen_count += 1;
                 if sample.len() < SAMPLE_OBJECTS {
                     sample.push(oldest);
-                } else if let Some(replaced) = random_index(seen).and_then(|index| sample.get_mut(index)) {
+                } else if let Some(replaced) = random_index(seen_count).and_then(|index| sample.get_mut(index)) {
                     *replaced = oldest;
                 }
             }
@@ -194,9 +194,9 @@ impl LockedBucket<'_> {
         if matches!(result, Err(StoreError::Refused { .. })) {
             // The storage refuses to shorten a lock, and to change its mode.
             match retention::read(self.store, &version).await {
-                Ok(Some(found)) if found.until >= wanted.until => return Ok(()),
-                Ok(Some(found)) if found.is_compliance != wanted.is_compliance => {
-                    result = retention::write(self.store, &version, Retention { until: wanted.until, ..found }).await;
+                Ok(Some(current)) if current.until >= wanted.until => return Ok(()),
+                Ok(Some(current)) if current.is_compliance != wanted.is_compliance => {
+                    result = retention::write(self.store, &version, Retention { until: wanted.until, ..current }).await;
                 }
                 _ => {}
             }
@@ -218,8 +218,8 @@ impl LockedBucket<'_> {
     }
 
     async fn end(&self, version: Version) -> Result<Option<UnixMillis>, LockError> {
-        let found = retention::read(self.store, &version).await;
-        Ok(found.map_err(|error| self.denial(error, "s3:GetObjectRetention"))?.map(|retention| retention.until))
+        let lock = retention::read(self.store, &version).await;
+        Ok(lock.map_err(|error| self.denial(error, "s3:GetObjectRetention"))?.map(|retention| retention.until))
     }
 
     /// The versions of an object that must exist.

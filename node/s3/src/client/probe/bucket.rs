@@ -43,8 +43,8 @@ pub async fn settings(probe: &Probe<'_>) -> Result<Settings, StoreError> {
     let (status, headers, versioning) = setting(probe.store, "versioning").await?;
     let date = headers.get("date").and_then(|date| date.to_str().ok());
     let clock = clock(date, before.0, probe.clock.now().0);
-    let enabled = element(&versioning, "Status").as_deref() == Some("Enabled");
-    let versioning = match (status, enabled) {
+    let is_versioned = element(&versioning, "Status").as_deref() == Some("Enabled");
+    let versioning = match (status, is_versioned) {
         _ if headers.contains_key(built_in::TRASH_HEADER) => ProbeResult::good(
             "versioning",
             "The built-in storage needs no versioning: it never overwrites, and keeps deleted objects in its trash.",
@@ -96,11 +96,11 @@ pub async fn settings(probe: &Probe<'_>) -> Result<Settings, StoreError> {
     };
     let has_trash = headers.contains_key(built_in::TRASH_HEADER);
     let is_built_in = has_trash && !headers.contains_key("server");
-    Ok(Settings { clock, versioning, lock, keeps_versions: enabled, is_built_in, has_trash })
+    Ok(Settings { clock, versioning, lock, keeps_versions: is_versioned, is_built_in, has_trash })
 }
 
-fn unknown(check: &'static str, found: &str) -> ProbeResult {
-    ProbeResult::note(check, found, "Check this yourself with the credential of the bucket's owner.")
+fn unknown(check: &'static str, observation: &str) -> ProbeResult {
+    ProbeResult::note(check, observation, "Check this yourself with the credential of the bucket's owner.")
 }
 
 /// The status, headers and document of one of a bucket's settings.
@@ -124,18 +124,18 @@ fn clock(date: Option<&str>, before: u64, after: u64) -> ProbeResult {
         return unknown(CHECK, "The storage does not report its time.");
     };
     let millis = date.duration_since(std::time::UNIX_EPOCH).unwrap_or_default().as_millis();
-    let theirs = u64::try_from(millis).unwrap_or(u64::MAX);
+    let storage_ms = u64::try_from(millis).unwrap_or(u64::MAX);
     // The skew is the distance of the storage's time from `before..after`. `Date` drops up to 999 milliseconds.
-    let behind_ms = before.saturating_sub(theirs.saturating_add(999));
-    let ahead_ms = theirs.saturating_sub(after);
-    let apart = Duration::from_millis(behind_ms.max(ahead_ms));
-    let found = format!("The storage's clock and this machine's are {} seconds apart.", apart.as_secs());
-    if apart >= Duration::from_secs(PUT_TICKET_SECS) {
-        ProbeResult::bad(CHECK, found, "Tickets do not work. Correct the clock that is wrong.")
-    } else if apart > APART_NOTED {
+    let behind_ms = before.saturating_sub(storage_ms.saturating_add(999));
+    let ahead_ms = storage_ms.saturating_sub(after);
+    let skew = Duration::from_millis(behind_ms.max(ahead_ms));
+    let observation = format!("The storage's clock and this machine's are {} seconds apart.", skew.as_secs());
+    if skew >= Duration::from_secs(PUT_TICKET_SECS) {
+        ProbeResult::bad(CHECK, observation, "Tickets do not work. Correct the clock that is wrong.")
+    } else if skew > APART_NOTED {
         ProbeResult::warning(
             CHECK,
-            found,
+            observation,
             "Tickets stop working at a difference of 15 minutes. Correct the clock that is wrong.",
         )
     } else {
@@ -160,8 +160,8 @@ pub async fn private(probe: &Probe<'_>) -> Result<ProbeResult, StoreError> {
 
 /// Whether an object can be read anonymously.
 pub async fn anyone_reads(probe: &Probe<'_>, path: &str) -> Result<bool, StoreError> {
-    let line = &probe.store.line;
-    let path = line.location.request_path(&line.location.key(path)?);
+    let connection = &probe.store.line;
+    let path = connection.location.request_path(&connection.location.key(path)?);
     let response = probe.store.send("a test object", Method::GET, &path, STORE_ERROR_BYTES_MAX as u64).await?;
     match response.status().as_u16() {
         status if is_transient(status) => probe.store.well("a test object", response).await.map(|_| false),

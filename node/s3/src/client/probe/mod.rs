@@ -60,8 +60,8 @@ pub struct Probe<'a> {
 impl<'a> Probe<'a> {
     /// `random` makes the test objects' names unique.
     pub fn new(store: &'a S3ObjectStore, clock: &'a dyn Clock, random: [u8; 16]) -> Self {
-        let below = format!("{}/{}", deletion::PROBES, HEXLOWER.encode(&random));
-        Self { store, clock, below, made: AtomicU32::new(0), written: Mutex::default() }
+        let test_prefix = format!("{}/{}", deletion::PROBES, HEXLOWER.encode(&random));
+        Self { store, clock, below: test_prefix, made: AtomicU32::new(0), written: Mutex::default() }
     }
 
     /// Tries everything. An error means that the storage cannot be used at all.
@@ -71,10 +71,10 @@ impl<'a> Probe<'a> {
         let deletion = deletion::probe(self.store, &self.path_with_name_of(NAME_BYTES_MAX)).await?;
         // The credential may not be allowed to read the bucket's settings.
         let keeps_versions = settings.keeps_versions || deletion == Deletion::Delayed;
-        let tried = Box::pin(self.try_all(bucket::Settings { keeps_versions, ..settings })).await;
-        let deleting = self.delete_all(deletion).await;
-        let mut findings = tried?;
-        findings.push(deleting?);
+        let checked = Box::pin(self.try_all(bucket::Settings { keeps_versions, ..settings })).await;
+        let delete_finding = self.delete_all(deletion).await;
+        let mut findings = checked?;
+        findings.push(delete_finding?);
         Ok(findings)
     }
 
@@ -109,7 +109,8 @@ impl<'a> Probe<'a> {
         self.path_with_name_of(1)
     }
 
-    /// Like `path`, with at least this many bytes in the last name, because some file systems allow only short ones.
+    /// Like `new_path`, with at least this many bytes in the last name, because some file systems allow only short
+    /// ones.
     fn path_with_name_of(&self, name_bytes: usize) -> String {
         let number = self.made.fetch_add(1, Relaxed);
         let path = format!("{}/{number:0name_bytes$}", self.below);
@@ -160,15 +161,15 @@ impl<'a> Probe<'a> {
     async fn delete_all(&self, deletion: Deletion) -> Result<ProbeResult, StoreError> {
         const CHECK: &str = "delete";
         let written = std::mem::take(&mut *self.written.lock().unwrap_or_else(PoisonError::into_inner));
-        let mut stay = 0;
+        let mut remaining_count = 0;
         for is_gone in join_all(written.iter().map(|path| self.delete(path))).await {
-            stay += u32::from(!is_gone?);
+            remaining_count += u32::from(!is_gone?);
         }
-        let left = format!("{stay} small test objects remain under {}", self.below);
-        Ok(match (deletion, stay) {
+        let remaining_text = format!("{remaining_count} small test objects remain under {}", self.below);
+        Ok(match (deletion, remaining_count) {
             (Deletion::Refused(_), _) => ProbeResult::note(
                 CHECK,
-                format!("The credential may not delete; {left}."),
+                format!("The credential may not delete; {remaining_text}."),
                 "Backups work, but pruning cannot free space. To prune, turn on bucket versioning and allow \
                  s3:DeleteObject, but not s3:DeleteObjectVersion.",
             ),
@@ -183,7 +184,7 @@ impl<'a> Probe<'a> {
             ),
             _ => ProbeResult::note(
                 CHECK,
-                format!("Deleting succeeds, but deletes nothing; {left}."),
+                format!("Deleting succeeds, but deletes nothing; {remaining_text}."),
                 "Pruning may not free any space. Check the bucket's rules.",
             ),
         })

@@ -41,22 +41,22 @@ pub struct ProbeResult {
 
 impl ProbeResult {
     /// A passed check.
-    pub fn good(check: &'static str, found: impl Into<String>) -> Self {
-        Self { check, verdict: Verdict::Good, found: found.into(), follows: String::new() }
+    pub fn good(check: &'static str, observation: impl Into<String>) -> Self {
+        Self { check, verdict: Verdict::Good, found: observation.into(), follows: String::new() }
     }
 
     /// An informational finding.
-    pub fn note(check: &'static str, found: impl Into<String>, follows: &str) -> Self {
-        Self { check, verdict: Verdict::Note, found: found.into(), follows: follows.into() }
+    pub fn note(check: &'static str, observation: impl Into<String>, consequence: &str) -> Self {
+        Self { check, verdict: Verdict::Note, found: observation.into(), follows: consequence.into() }
     }
 
     /// A risk that can be mitigated.
-    pub fn warning(check: &'static str, found: impl Into<String>, follows: &str) -> Self {
-        Self { check, verdict: Verdict::Warning, found: found.into(), follows: follows.into() }
+    pub fn warning(check: &'static str, observation: impl Into<String>, consequence: &str) -> Self {
+        Self { check, verdict: Verdict::Warning, found: observation.into(), follows: consequence.into() }
     }
 
     /// A finding that makes the storage unsafe to use.
-    pub fn bad(check: &'static str, found: impl Into<String>, follows: &str) -> Self {
-        Self { check, verdict: Verdict::Bad, found: found.into(), follows: follows.into() }
+    pub fn bad(check: &'static str, observation: impl Into<String>, consequence: &str) -> Self {
+        Self { check, verdict: Verdict::Bad, found: observation.into(), follows: consequence.into() }
     }
 }

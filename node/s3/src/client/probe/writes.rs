@@ -20,8 +20,8 @@ pub async fn kept(probe: &Probe<'_>) -> Result<[ProbeResult; 2], StoreError> {
     const CHECK: &str = "read_after_write";
     let (path, body) = probe.write("reading").await?;
     let store = probe.store;
-    let whole = store.head(&path).await? == body.len() as u64 && store.get(&path, body.len()).await? == body;
-    let kept = if whole && store.get_range(&path, 3..9).await? == body.slice(3..9) {
+    let is_read_whole = store.head(&path).await? == body.len() as u64 && store.get(&path, body.len()).await? == body;
+    let read_finding = if is_read_whole && store.get_range(&path, 3..9).await? == body.slice(3..9) {
         ProbeResult::good(CHECK, "A new object can be read immediately, whole and by byte range.")
     } else {
         ProbeResult::bad(
@@ -44,7 +44,7 @@ pub async fn kept(probe: &Probe<'_>) -> Result<[ProbeResult; 2], StoreError> {
             "No backup relies on listings, but rebuilding a lost ledger would miss the newest snapshots.",
         )
     };
-    Ok([kept, listed])
+    Ok([read_finding, listed])
 }
 
 /// Uploads an object as large as a pack. Reverse proxies often limit the size of requests.
@@ -75,20 +75,20 @@ pub async fn large(probe: &Probe<'_>) -> Result<ProbeResult, StoreError> {
 pub async fn written_once(probe: &Probe<'_>) -> Result<ProbeResult, StoreError> {
     const CHECK: &str = "conditional_writes";
     if !probe.store.line.location.form.conditional {
-        let follows = "An object's name fixes its contents, so a client can only upload the same bytes again, \
+        let consequence = "An object's name fixes its contents, so a client can only upload the same bytes again, \
                        and no backup is at risk.";
         return Ok(ProbeResult::note(
             CHECK,
             "If-None-Match is not supported: an object can be written twice.",
-            follows,
+            consequence,
         ));
     }
     let (path, first) = probe.write("first").await?;
     let second = probe.body("second");
     let ticket = probe.ticket(&path, &second)?;
     let answer = probe.store.retry(|| probe.store.ticketed.put(&ticket, second.clone())).await;
-    let kept = probe.found(&path, first.len()).await?.is_some_and(|found| found == first);
-    Ok(match (answer, kept) {
+    let is_first_kept = probe.found(&path, first.len()).await?.is_some_and(|stored| stored == first);
+    Ok(match (answer, is_first_kept) {
         (Err(StoreError::Exists { .. }), true) => {
             ProbeResult::good(CHECK, "If-None-Match is honoured: existing objects are not overwritten.")
         }
@@ -135,7 +135,7 @@ pub async fn hash(probe: &Probe<'_>) -> Result<ProbeResult, StoreError> {
 /// Checks that a ticket is refused if one of its signed headers is changed or left out.
 pub async fn signed_headers(probe: &Probe<'_>) -> Result<ProbeResult, StoreError> {
     const CHECK: &str = "signed_headers";
-    let mut obeyed = Vec::new();
+    let mut changeable_headers = Vec::new();
     let other_hash = Sha256::of(&probe.body("another")).to_string();
     for (name, value) in
         [("x-amz-acl", Some("public-read")), ("if-none-match", None), ("x-amz-content-sha256", Some(&*other_hash))]
@@ -152,15 +152,15 @@ pub async fn signed_headers(probe: &Probe<'_>) -> Result<ProbeResult, StoreError
         ticket.headers.retain(|(given, _)| given != name);
         ticket.headers.extend(value.map(|value| (name.to_owned(), value.to_owned())));
         if probe.store.is_accepted(&ticket, body.clone()).await? || probe.found(&path, body.len()).await?.is_some() {
-            obeyed.push(name);
+            changeable_headers.push(name);
         }
     }
-    Ok(if obeyed.is_empty() {
+    Ok(if changeable_headers.is_empty() {
         ProbeResult::good(CHECK, "A ticket whose signed headers were changed is refused.")
     } else {
         ProbeResult::bad(
             CHECK,
-            format!("Signed headers can be changed or left out: {}.", obeyed.join(", ")),
+            format!("Signed headers can be changed or left out: {}.", changeable_headers.join(", ")),
             "The storage does not check signatures: anyone with a ticket can do more than it allows. Do not use it \
              with clients that you do not trust.",
         )
@@ -172,7 +172,7 @@ pub async fn unsigned_headers(probe: &Probe<'_>) -> Result<ProbeResult, StoreErr
     const CHECK: &str = super::UNSIGNED_HEADERS;
     let (source, _) = probe.write("source").await?;
     let source = probe.ticket(&source, b"x")?.path;
-    let mut refused = true;
+    let mut are_all_refused = true;
     for (name, value) in [
         (COPY_SOURCE, source.as_str()),
         ("x-amz-grant-read", "uri=\"http://acs.amazonaws.com/groups/global/AllUsers\""),
@@ -181,13 +181,13 @@ pub async fn unsigned_headers(probe: &Probe<'_>) -> Result<ProbeResult, StoreErr
         let body = probe.body("unsigned");
         let mut ticket = probe.ticket(&path, &body)?;
         ticket.headers.push((name.to_owned(), value.to_owned()));
-        refused &= !probe.store.is_accepted(&ticket, body.clone()).await?;
-        let obeyed = match probe.found(&path, body.len()).await? {
+        are_all_refused &= !probe.store.is_accepted(&ticket, body.clone()).await?;
+        let is_obeyed = match probe.found(&path, body.len()).await? {
             Some(found) if name == COPY_SOURCE => found != body,
             Some(_) => super::bucket::anyone_reads(probe, &path).await?,
             None => false,
         };
-        if obeyed {
+        if is_obeyed {
             return Ok(ProbeResult::bad(
                 CHECK,
                 format!("The header {name} is obeyed although it is not signed."),
@@ -201,7 +201,7 @@ pub async fn unsigned_headers(probe: &Probe<'_>) -> Result<ProbeResult, StoreErr
             ));
         }
     }
-    let found = if refused { "refused" } else { "left alone" };
+    let found = if are_all_refused { "refused" } else { "left alone" };
     Ok(ProbeResult::good(CHECK, format!("Unsigned headers are {found}.")))
 }
 
@@ -210,8 +210,8 @@ pub async fn expired(probe: &Probe<'_>) -> Result<ProbeResult, StoreError> {
     let path = probe.path();
     let body = probe.body("late");
     let now = probe.clock.now();
-    let late = UnixMillis(now.0.saturating_sub(4 * PUT_TICKET_SECS * 1000));
-    let ticket: PutTicket = probe.store.signer.put(&path, body.len() as u64, &Sha256::of(&body), late)?;
+    let issued_at = UnixMillis(now.0.saturating_sub(4 * PUT_TICKET_SECS * 1000));
+    let ticket: PutTicket = probe.store.signer.put(&path, body.len() as u64, &Sha256::of(&body), issued_at)?;
     let accepted = probe.store.is_accepted(&ticket, body.clone()).await?;
     Ok(if accepted || probe.found(&path, body.len()).await?.is_some() {
         ProbeResult::note(
@@ -228,10 +228,10 @@ pub async fn expired(probe: &Probe<'_>) -> Result<ProbeResult, StoreError> {
 pub async fn overwriting(probe: &Probe<'_>, keeps_versions: bool) -> Result<ProbeResult, StoreError> {
     const CHECK: &str = "overwrite";
     let (path, first) = probe.write("mine").await?;
-    let overwritten = probe.store.overwrite(&path, probe.body("thine")).await?;
-    let kept = probe.found(&path, first.len()).await?.is_some_and(|found| found == first);
-    Ok(match (kept, keeps_versions) {
-        (true, _) if overwritten => ProbeResult::good(CHECK, "Overwriting succeeds, but changes nothing."),
+    let is_accepted = probe.store.overwrite(&path, probe.body("thine")).await?;
+    let is_first_kept = probe.found(&path, first.len()).await?.is_some_and(|stored| stored == first);
+    Ok(match (is_first_kept, keeps_versions) {
+        (true, _) if is_accepted => ProbeResult::good(CHECK, "Overwriting succeeds, but changes nothing."),
         (true, _) => ProbeResult::good(CHECK, "The credential may not overwrite."),
         (false, true) => ProbeResult::note(
             CHECK,

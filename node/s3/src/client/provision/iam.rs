@@ -40,9 +40,10 @@ pub async fn create_key(
     let admin = Admin { store: storages.s3_store(&service, credential)? };
     let bucket: String = storage.bucket.chars().take(BUCKET_CHARS_MAX).collect();
     let user = format!("nuthatch-{bucket}-{}", data_encoding::HEXLOWER.encode(&(&OsRandom as &dyn Rng).array::<4>()));
-    let call = async |action: &str, more: &[(&str, &str)]| {
+    let call = async |action: &str, parameters: &[(&str, &str)]| {
         let common = [("Action", action), ("Version", "2010-05-08"), ("UserName", &user)];
-        let body = form_urlencoded::Serializer::new(String::new()).extend_pairs(common).extend_pairs(more).finish();
+        let body =
+            form_urlencoded::Serializer::new(String::new()).extend_pairs(common).extend_pairs(parameters).finish();
         let headers = [("content-type", "application/x-www-form-urlencoded; charset=utf-8")];
         admin.send(&format!("iam:{action} for {user}"), "iam", (Method::POST, "/"), &headers, body.into()).await
     };

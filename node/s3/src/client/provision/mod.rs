@@ -59,7 +59,7 @@ pub async fn run(
     with_key: bool,
 ) -> Result<Provisioned, StoreError> {
     let admin = Admin { store: storages.s3_store(storage, credential)?.retrying() };
-    let (exists, is_minio) = admin.find_bucket().await?;
+    let (bucket_exists, is_minio) = admin.find_bucket().await?;
     let api = if is_minio { Some(KeyApi::Minio) } else { iam::endpoint_for(storage).map(KeyApi::Iam) };
     if with_key && api.is_none() {
         return invalid(
@@ -68,13 +68,13 @@ pub async fn run(
                 .into(),
         );
     }
-    let mut notes = if exists {
+    let mut notes = if bucket_exists {
         vec![format!("The bucket {} exists already, so its settings were left as they are.", storage.bucket)]
     } else {
         admin.create_bucket(storage).await?
     };
     // A key that was made elsewhere may not be allowed to read the rules.
-    if exists
+    if bucket_exists
         && !with_key
         && let Ok(Some(rules)) = Rules::read(&admin.store).await
     {
@@ -83,7 +83,8 @@ pub async fn run(
     // MinIO knows only the standard partition, whatever its region is called.
     let partition = region::Partition::of(if is_minio { region::DEFAULT } else { &storage.region });
     // The key of a locked bucket is ready for the renewal of its locks.
-    let lock_days = if exists && with_key { Rule::read(&admin.store).await.ok().map(|rule| rule.days) } else { None };
+    let lock_days =
+        if bucket_exists && with_key { Rule::read(&admin.store).await.ok().map(|rule| rule.days) } else { None };
     let policy = user_policy(partition.name, &storage.bucket, &storage.prefix, lock_days);
     let (key, owner) = match api {
         Some(KeyApi::Minio) if with_key => {

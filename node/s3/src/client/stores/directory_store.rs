@@ -39,9 +39,11 @@ pub fn directory_storage(path: &Path, name: &str) -> Result<Storage, String> {
     let shown = path.display();
     let path = os::canonical(path).map_err(|error| format!("cannot read {shown}: {error}"))?;
     match &find_repositories(&path)[..] {
-        [one] => {
-            let one = one.to_str().ok_or_else(|| format!("the name of {} is not UTF-8", one.display()))?;
-            Ok(Bucket { endpoint: format!("{SCHEME}{one}"), name: one.into(), ..Bucket::default() }.storage(name))
+        [repository] => {
+            let repository =
+                repository.to_str().ok_or_else(|| format!("the name of {} is not UTF-8", repository.display()))?;
+            Ok(Bucket { endpoint: format!("{SCHEME}{repository}"), name: repository.into(), ..Bucket::default() }
+                .storage(name))
         }
         [] => Err(format!(
             "{shown} holds no repository that this user can read. Check that its disk is mounted, and try as root"
@@ -58,9 +60,9 @@ fn find_repositories(top: &Path) -> Vec<PathBuf> {
     let mut level = vec![top.to_path_buf()];
     let mut budget = SEARCH_DIRECTORIES_MAX;
     for _ in 0..=SEARCH_DEPTH_MAX {
-        let found: Vec<PathBuf> = level.iter().filter(|path| suffix_in(path).is_some()).cloned().collect();
-        if !found.is_empty() {
-            return found;
+        let repositories: Vec<PathBuf> = level.iter().filter(|path| suffix_in(path).is_some()).cloned().collect();
+        if !repositories.is_empty() {
+            return repositories;
         }
         let entries = level.iter().filter_map(|path| fs::read_dir(path).ok()).flatten().flatten();
         let directories = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
@@ -142,7 +144,7 @@ fn read_range(mut file: impl Read + Seek, file_len: u64, range: Range<u64>) -> i
 }
 
 /// Adds all files below `root/path`, by their paths from `root`.
-fn walk(root: &Path, path: &str, found: &mut Vec<(String, u64)>) -> io::Result<()> {
+fn walk(root: &Path, path: &str, files: &mut Vec<(String, u64)>) -> io::Result<()> {
     let entries = match fs::read_dir(root.join(path)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         entries => entries?,
@@ -152,8 +154,8 @@ fn walk(root: &Path, path: &str, found: &mut Vec<(String, u64)>) -> io::Result<(
         let Ok(name) = entry.file_name().into_string() else { continue };
         let name = if path.is_empty() { name } else { format!("{path}/{name}") };
         match entry.metadata() {
-            Ok(metadata) if metadata.is_dir() => walk(root, &name, found)?,
-            Ok(metadata) => found.push((name, metadata.len())),
+            Ok(metadata) if metadata.is_dir() => walk(root, &name, files)?,
+            Ok(metadata) => files.push((name, metadata.len())),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => return Err(error),
         }

@@ -33,7 +33,7 @@ pub fn is_archive_class(class: &str) -> bool {
 }
 
 /// Reads a page. The error says what is wrong with it.
-pub fn page(body: &[u8]) -> Result<Page, String> {
+pub fn parse_page(body: &[u8]) -> Result<Page, String> {
     let text = std::str::from_utf8(body).map_err(|error| error.to_string())?;
     quick_xml::de::from_str(text).map_err(|error| error.to_string())
 }
@@ -56,9 +56,9 @@ mod tests {
             next_continuation_token: Some("a&b=".into()),
             contents: vec![object("p/a", 12), object("p/b<", 0)],
         };
-        assert_eq!(page(text.as_bytes()).unwrap(), expected);
+        assert_eq!(parse_page(text.as_bytes()).unwrap(), expected);
         let empty = "<ListBucketResult><IsTruncated>false</IsTruncated></ListBucketResult>";
-        assert_eq!(page(empty.as_bytes()).unwrap().contents, []);
+        assert_eq!(parse_page(empty.as_bytes()).unwrap().contents, []);
     }
 
     #[test]
@@ -74,8 +74,8 @@ mod tests {
             "<ListBucketResult><IsTruncated>false</IsTruncated><Contents><Key>a</Key><Size>-1</Size></Contents></ListBucketResult>",
             deep.as_str(),
         ] {
-            page(text.as_bytes()).unwrap_err();
+            parse_page(text.as_bytes()).unwrap_err();
         }
-        page(&[0xff, 0xfe]).unwrap_err();
+        parse_page(&[0xff, 0xfe]).unwrap_err();
     }
 }

@@ -33,7 +33,7 @@ use protocol::{
     wire::{PutTicket, ReadTicket},
 };
 
-use super::listing::{Page, is_archive_class, page};
+use super::listing::{Page, is_archive_class, parse_page};
 use crate::client::{
     built_in,
     location::{BucketLocation, invalid},
@@ -55,7 +55,8 @@ pub(crate) const EMPTY_PAGES_MAX: u32 = 10_000;
 /// The validity of this store's own pre-signed requests. It covers the permitted clock skew.
 const OWN_REQUEST: Duration = Duration::from_secs(PUT_TICKET_SECS);
 
-/// The time for which a store that retries repeats one request, and its first delay. Each delay is twice the one before.
+/// The time for which a store that retries repeats one request, and its first delay. Each delay is twice the one
+/// before.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const RETRIES_MAX: u32 = 6;
@@ -82,9 +83,17 @@ impl S3ObjectStore {
         blocking: Arc<dyn Blocking>,
     ) -> Result<Self, StoreError> {
         let s3 = signer(&location, credential)?;
-        let line = Arc::new(StorageConnection::new(location.clone(), clock.clone(), ORCHESTRATOR_POOL_MAX)?);
+        let connection = Arc::new(StorageConnection::new(location.clone(), clock.clone(), ORCHESTRATOR_POOL_MAX)?);
         let signer = TicketSigner::new(location, credential)?;
-        Ok(Self { ticketed: S3TicketedStore(line.clone()), line, signer, s3, clock, blocking, retries: 0 })
+        Ok(Self {
+            ticketed: S3TicketedStore(connection.clone()),
+            line: connection,
+            signer,
+            s3,
+            clock,
+            blocking,
+            retries: 0,
+        })
     }
 
     /// Makes the store repeat requests that get no clear answer, for a command that has no retry loop of its own.
@@ -108,7 +117,7 @@ impl S3ObjectStore {
     }
 
     /// Repeats a request with growing delays while it fails with `Unclear`, or `is_unclear` holds for its answer. After
-    /// `self.retries` repetitions or `RETRY_TIMEOUT`, the last result is returned.
+    /// `retries_max` repetitions or `RETRY_TIMEOUT`, the last result is returned.
     pub(crate) async fn retry_while<T, A>(
         &self,
         request: impl Fn() -> A,
@@ -117,7 +126,7 @@ impl S3ObjectStore {
     where
         A: Future<Output = Result<T, StoreError>>,
     {
-        let give_up = self.clock.monotonic() + RETRY_TIMEOUT;
+        let deadline = self.clock.monotonic() + RETRY_TIMEOUT;
         let mut attempt = 0;
         loop {
             {
@@ -126,7 +135,7 @@ impl S3ObjectStore {
                     Ok(answer) => is_unclear(answer),
                     Err(error) => matches!(error, StoreError::Unclear { .. }),
                 };
-                if !should_retry || attempt >= self.retries || self.clock.monotonic() >= give_up {
+                if !should_retry || attempt >= self.retries || self.clock.monotonic() >= deadline {
                     return result;
                 }
             }
@@ -184,11 +193,11 @@ impl S3ObjectStore {
 
     /// The repository's objects whose keys begin with this, sorted by path. Some servers list in an order of their own.
     async fn listed(&self, prefix: String, with_archived: bool) -> Result<Vec<(String, u64)>, StoreError> {
-        let mut found: Vec<(String, u64)> = Vec::new();
-        self.visit(prefix, with_archived, &mut |name, len| found.push((name.to_owned(), len))).await?;
-        found.sort_unstable();
-        found.dedup_by(|one, other| one.0 == other.0);
-        Ok(found)
+        let mut objects: Vec<(String, u64)> = Vec::new();
+        self.visit(prefix, with_archived, &mut |name, len| objects.push((name.to_owned(), len))).await?;
+        objects.sort_unstable();
+        objects.dedup_by(|one, other| one.0 == other.0);
+        Ok(objects)
     }
 
     /// Calls `visit` with the path and length of each object whose key begins with `prefix`, in the server's order.
@@ -197,14 +206,15 @@ impl S3ObjectStore {
         let location = &self.line.location;
         let what = format!("the listing of {prefix:?}");
         let mut token = None;
-        let mut tokens = BTreeSet::new();
-        let mut first_keys = BTreeSet::new();
+        let mut seen_tokens = BTreeSet::new();
+        let mut seen_first_keys = BTreeSet::new();
         let mut empty_pages = 0;
         loop {
             let page = self.page(&what, &prefix, token.as_deref()).await?;
             // Where much was deleted, pages may be empty, and others follow.
             empty_pages = if page.contents.is_empty() { empty_pages + 1 } else { 0 };
-            let is_repeated_page = page.contents.first().is_some_and(|first| !first_keys.insert(first.key.clone()));
+            let is_repeated_page =
+                page.contents.first().is_some_and(|first| !seen_first_keys.insert(first.key.clone()));
             if is_repeated_page {
                 return endless(what);
             }
@@ -224,7 +234,7 @@ impl S3ObjectStore {
             }
             match (page.is_truncated, page.next_continuation_token) {
                 (false, _) => break,
-                (true, Some(next)) if empty_pages <= EMPTY_PAGES_MAX && tokens.insert(next.clone()) => {
+                (true, Some(next)) if empty_pages <= EMPTY_PAGES_MAX && seen_tokens.insert(next.clone()) => {
                     token = Some(next)
                 }
                 (true, _) => return endless(what),
@@ -247,7 +257,7 @@ impl S3ObjectStore {
         query.extend(token.map(|token| ("continuation-token", token)));
         let response = self.ask(what, Method::GET, "", &query, STORE_LIST_BYTES_MAX as u64).await?;
         let body = body_of(&self.line, what, self.well(what, response).await?, STORE_LIST_BYTES_MAX).await?;
-        page(&body).map_err(|reason| StoreError::unclear(what, format!("its page cannot be read: {reason}")))
+        parse_page(&body).map_err(|reason| StoreError::unclear(what, format!("its page cannot be read: {reason}")))
     }
 }
 

@@ -153,8 +153,8 @@ impl Prober {
     async fn race(&self, head_start: Duration) -> Result<Route, String> {
         let mut local = Box::pin(self.probe(None));
         let public = Box::pin(self.probe_public());
-        let early = timeout(head_start, &mut local).await;
-        let (first, second) = match early {
+        let local_result = timeout(head_start, &mut local).await;
+        let (first_reason, second) = match local_result {
             Ok(Ok(route)) => return Ok(route),
             Ok(Err(reason)) => (reason, public.await),
             Err(_) => match select(local, public).await {
@@ -163,7 +163,7 @@ impl Prober {
                 Either::Right((Err(reason), local)) => (reason, local.await),
             },
         };
-        second.map_err(|second| format!("{first}; {second}"))
+        second.map_err(|second| format!("{first_reason}; {second}"))
     }
 
     async fn probe_public(&self) -> Result<Route, String> {

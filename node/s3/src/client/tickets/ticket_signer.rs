@@ -79,21 +79,21 @@ impl TicketSigner {
         let form = self.location.form;
         let checksum = data_encoding::BASE64.encode(&hash.0);
         // Clients do not send `host` themselves, but those of 0.1.0 refuse a ticket that lacks it.
-        let mut given = vec![("host", self.location.host.as_str()), ("content-length", len_text.as_str())];
+        let mut own_headers = vec![("host", self.location.host.as_str()), ("content-length", len_text.as_str())];
         if form.conditional {
-            given.push(("if-none-match", "*"));
+            own_headers.push(("if-none-match", "*"));
         }
         if form.acl {
-            given.push(("x-amz-acl", "private"));
+            own_headers.push(("x-amz-acl", "private"));
         }
         if form.checksum {
-            given.push(("x-amz-checksum-sha256", checksum.as_str()));
+            own_headers.push(("x-amz-checksum-sha256", checksum.as_str()));
         }
         let body = SignableBody::Precomputed(hash.to_string());
-        let signed = self.sign("s3", ("PUT", &url), &given, body, &self.in_headers, now)?;
+        let signed = self.sign("s3", ("PUT", &url), &own_headers, body, &self.in_headers, now)?;
         // x-amz-date, x-amz-content-sha256, authorization, and a session token if there is one
         let signature_headers = signed.headers();
-        let headers = given
+        let headers = own_headers
             .into_iter()
             .chain(signature_headers)
             .map(|(name, value)| (name.to_string(), value.to_string()))
@@ -104,8 +104,9 @@ impl TicketSigner {
     /// Signs a ticket that reads the object at `path` for `READ_TICKET_SECS`.
     pub fn get(&self, path: &str, now: UnixMillis) -> Result<ReadTicket, StoreError> {
         let url = format!("{}{}", self.location.origin, self.location.request_path(&self.location.key(path)?));
-        let given = [("host", self.location.host.as_str())];
-        let signed = self.sign("s3", ("GET", &url), &given, SignableBody::UnsignedPayload, &self.in_query, now)?;
+        let own_headers = [("host", self.location.host.as_str())];
+        let signed =
+            self.sign("s3", ("GET", &url), &own_headers, SignableBody::UnsignedPayload, &self.in_query, now)?;
         let mut request = Request::get(&url).body(()).map_err(|error| cannot_sign(&error))?;
         signed.apply_to_request_http1x(&mut request);
         Ok(ReadTicket { url: request.uri().to_string(), expires: now.plus_secs(READ_TICKET_SECS) })
@@ -120,8 +121,8 @@ impl TicketSigner {
         body: &[u8],
         now: UnixMillis,
     ) -> Result<Vec<(String, String)>, StoreError> {
-        let given = [&[("host", self.location.host.as_str())], headers].concat();
-        let signed = self.sign(service, request, &given, SignableBody::Bytes(body), &self.in_headers, now)?;
+        let own_headers = [&[("host", self.location.host.as_str())], headers].concat();
+        let signed = self.sign(service, request, &own_headers, SignableBody::Bytes(body), &self.in_headers, now)?;
         let all = headers.iter().copied().chain(signed.headers());
         Ok(all.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
     }

@@ -44,12 +44,12 @@ impl S3TicketedStore {
         len_max: usize,
     ) -> Result<Bytes, StoreError> {
         let what = self.check_read(ticket)?;
-        let wanted = range.as_ref().map_or(len_max as u64, |range| range.end.saturating_sub(range.start));
+        let wanted_bytes = range.as_ref().map_or(len_max as u64, |range| range.end.saturating_sub(range.start));
         if range.as_ref().is_some_and(Range::is_empty) {
             return Ok(Bytes::new());
         }
         let header = range.as_ref().map(|range| ("range".into(), format!("bytes={}-{}", range.start, range.end - 1)));
-        let response = self.0.send(what, Method::GET, &ticket.url, header.as_slice(), None, wanted).await?;
+        let response = self.0.send(what, Method::GET, &ticket.url, header.as_slice(), None, wanted_bytes).await?;
         self.0.note_expiration(what, response.headers());
         match (response.status().as_u16(), range) {
             (200, None) => body_of(&self.0, what, response, len_max).await,
@@ -124,12 +124,12 @@ impl S3TicketedStore {
         body: Bytes,
         throttle: Option<Arc<dyn Throttle>>,
     ) -> Result<reqx::Result<reqx::Response>, StoreError> {
-        let time = time_for(ticket.len);
+        let timeout = time_for(ticket.len);
         let mut request = route
             .http
             .put(ticket.path.clone())
-            .timeout(time)
-            .total_timeout(time)
+            .timeout(timeout)
+            .total_timeout(timeout)
             .max_response_body_bytes(STORE_ERROR_BYTES_MAX);
         // The HTTP library names the host.
         for (name, value) in ticket.headers.iter().filter(|(name, _)| name != "host") {
@@ -137,13 +137,13 @@ impl S3TicketedStore {
                 reason: format!("the ticket for {what} is damaged: {error}"),
             })?;
         }
-        let sent = Arc::new(AtomicUsize::new(0));
+        let sent_bytes = Arc::new(AtomicUsize::new(0));
         let len = body.len();
-        let send = request.body_stream(slices(body, sent.clone(), throttle)).send_response();
+        let send = request.body_stream(slices(body, sent_bytes.clone(), throttle)).send_response();
         tokio::select! {
             biased;
-            answer = self.0.watch(what, route, &sent, self.0.stalled(&sent, len), Box::pin(send)) => answer,
-            () = self.0.moved(&sent) => {
+            answer = self.0.watch(what, route, &sent_bytes, self.0.stalled(&sent_bytes, len), Box::pin(send)) => answer,
+            () = self.0.moved(&sent_bytes) => {
                 Err(StoreError::unclear(what, "the network has changed"))
             }
         }
@@ -196,13 +196,13 @@ fn header<'a>(ticket: &'a PutTicket, name: &str) -> Option<&'a str> {
 
 /// The name of a header of the ticket that its signature does not cover.
 fn unsigned_header(ticket: &PutTicket) -> Option<&str> {
-    let signed: Vec<&str> = header(ticket, "authorization")
+    let signed_names: Vec<&str> = header(ticket, "authorization")
         .and_then(|value| value.split_once("SignedHeaders="))
         .and_then(|(_, rest)| rest.split(',').next())
         .map(|names| names.split(';').collect())
         .unwrap_or_default();
     let mut names = ticket.headers.iter().map(|(name, _)| name.as_str());
-    names.find(|name| *name != "authorization" && !signed.contains(name))
+    names.find(|name| *name != "authorization" && !signed_names.contains(name))
 }
 
 #[env::boxed]

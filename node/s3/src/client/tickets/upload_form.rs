@@ -50,7 +50,7 @@ impl UploadForm {
     pub fn finding(self) -> ProbeResult {
         const CHECK: &str = "upload_headers";
         let checksum = if self.checksum { " Uploads carry a SHA-256 checksum, as Object Lock requires." } else { "" };
-        let (found, follows) = match (self.conditional, self.acl) {
+        let (observation, consequence) = match (self.conditional, self.acl) {
             (true, true) => {
                 return ProbeResult::good(CHECK, format!("If-None-Match and x-amz-acl are accepted.{checksum}"));
             }
@@ -67,7 +67,7 @@ impl UploadForm {
                 "A client can upload one of its own objects a second time, with the same bytes, and only the bucket's own settings keep objects private. Clients need nuthatch 0.2.0 or later.",
             ),
         };
-        ProbeResult::note(CHECK, format!("{found}{checksum}"), follows)
+        ProbeResult::note(CHECK, format!("{observation}{checksum}"), consequence)
     }
 }
 
@@ -78,8 +78,9 @@ pub async fn detect(
     credential: &StorageCredential,
 ) -> Result<UploadForm, StoreError> {
     // A default retention can be set on such a bucket at any time, and would then stop all uploads without a checksum.
-    let (lock_status, _, lock) = setting(&storages.s3_store(storage, credential)?.retrying(), "object-lock").await?;
-    let can_lock = lock_status == 200 && lock.contains("Enabled");
+    let (lock_status, _, lock_document) =
+        setting(&storages.s3_store(storage, credential)?.retrying(), "object-lock").await?;
+    let can_lock = lock_status == 200 && lock_document.contains("Enabled");
     let mut refusal = None;
     for form in UploadForm::candidates(can_lock) {
         let mut candidate = storage.clone();

@@ -25,21 +25,21 @@ use super::{
 /// Bytes passed to the connection at once, which is the granularity of stall detection.
 const SLICE_BYTES: usize = 64 << 10;
 
-/// Streams a body in throttled slices without copying, and counts progress in `taken`.
+/// Streams a body in throttled slices without copying, and counts progress in `sent_bytes`.
 pub fn slices(
     body: Bytes,
-    taken: Arc<AtomicUsize>,
+    sent_bytes: Arc<AtomicUsize>,
     throttle: Option<Arc<dyn Throttle>>,
 ) -> impl stream::Stream<Item = Result<Bytes, Infallible>> {
     stream::unfold(body, move |mut rest| {
         let slice = rest.split_to(rest.len().min(SLICE_BYTES));
-        let taken = taken.clone();
+        let sent_bytes = sent_bytes.clone();
         let throttle = throttle.clone();
         Box::pin(async move {
             if let Some(throttle) = throttle {
                 throttle.admit(slice.len()).await;
             }
-            taken.fetch_add(slice.len(), Relaxed);
+            sent_bytes.fetch_add(slice.len(), Relaxed);
             (!slice.is_empty()).then_some((Ok(slice), rest))
         })
     })
@@ -48,28 +48,28 @@ pub fn slices(
 /// Reads a body of at most `len_max` bytes. Fails if its length differs from its `Content-Length`. `what` names the
 /// object in errors.
 pub async fn body_of(
-    line: &StorageConnection,
+    connection: &StorageConnection,
     what: &str,
     mut response: Response,
     len_max: usize,
 ) -> Result<Bytes, StoreError> {
     let header = response.headers().get("content-length").and_then(|value| value.to_str().ok());
-    let announced: Option<usize> = header.and_then(|text| text.parse().ok());
+    let content_length: Option<usize> = header.and_then(|text| text.parse().ok());
     let too_long = || Err(StoreError::TooLong { what: what.to_string(), len_max });
-    if announced.is_some_and(|len| len > len_max) {
+    if content_length.is_some_and(|len| len > len_max) {
         return too_long();
     }
     // One spare byte lets the last read detect the end without growing the buffer.
-    let mut buffer = BodyBuffer::new(announced.unwrap_or(SLICE_BYTES) + 1);
+    let mut buffer = BodyBuffer::new(content_length.unwrap_or(SLICE_BYTES) + 1);
     let body = &mut buffer.bytes;
     loop {
         if body.capacity() == body.len() {
             body.reserve(SLICE_BYTES);
         }
-        let read = line.soon(what, &response.route, response.stream.read_buf(body)).await?;
+        let read = connection.soon(what, &response.route, response.stream.read_buf(body)).await?;
         let read = match read {
             // The storage has closed the connection, and TLS's words for that would point at the network.
-            Err(error) if announced.is_some() && is_early_end(&error) => break,
+            Err(error) if content_length.is_some() && is_early_end(&error) => break,
             read => read.map_err(|error| unclear(what, &error))?,
         };
         if body.len() > len_max {
@@ -79,7 +79,7 @@ pub async fn body_of(
             break;
         }
     }
-    match announced {
+    match content_length {
         Some(len) if len != body.len() => {
             let reason = format!("the answer broke off after {} of {len} bytes", body.len());
             Err(StoreError::unclear(what, reason))
@@ -91,12 +91,14 @@ pub async fn body_of(
 /// Whether an error, or one of its causes, is the unexpected end of the stream.
 fn is_early_end(error: &io::Error) -> bool {
     let mut causes = std::iter::successors(Some(error as &dyn std::error::Error), |error| error.source());
-    causes.any(|cause| cause.downcast_ref::<io::Error>().is_some_and(|it| it.kind() == io::ErrorKind::UnexpectedEof))
+    causes.any(|cause| {
+        cause.downcast_ref::<io::Error>().is_some_and(|io_error| io_error.kind() == io::ErrorKind::UnexpectedEof)
+    })
 }
 
 /// Reads the answer to a range, which must be all of the range that exists.
 pub async fn part_of(
-    line: &StorageConnection,
+    connection: &StorageConnection,
     what: &str,
     response: Response,
     range: &Range<u64>,
@@ -110,7 +112,7 @@ pub async fn part_of(
             format!("asked for bytes {} to {}, it sent {}", range.start, range.end, header.unwrap_or("something else"));
         return Err(StoreError::unclear(what, reason));
     };
-    let body = body_of(line, what, response, len_max).await?;
+    let body = body_of(connection, what, response, len_max).await?;
     if body.len() as u64 == last + 1 - start {
         Ok(body)
     } else {
@@ -131,15 +133,15 @@ fn content_range(header: &str) -> Option<(u64, u64, u64)> {
 
 /// The part of a whole object that a range names, as far as it exists.
 pub fn cut(whole: Bytes, range: &Range<u64>) -> Bytes {
-    let at = |offset: u64| usize::try_from(offset).unwrap_or(usize::MAX).min(whole.len());
-    whole.slice(at(range.start)..at(range.end))
+    let clamp = |offset: u64| usize::try_from(offset).unwrap_or(usize::MAX).min(whole.len());
+    whole.slice(clamp(range.start)..clamp(range.end))
 }
 
 /// The body of an error response, or of another short response. It is empty if it cannot be read, because the status
 /// says enough.
-pub async fn error_of(line: &StorageConnection, what: &str, mut response: Response) -> Bytes {
+pub async fn error_of(connection: &StorageConnection, what: &str, mut response: Response) -> Bytes {
     if let Some(document) = response.error_document.take() {
         return document;
     }
-    body_of(line, what, response, STORE_ERROR_BYTES_MAX).await.unwrap_or_default()
+    body_of(connection, what, response, STORE_ERROR_BYTES_MAX).await.unwrap_or_default()
 }

@@ -28,8 +28,8 @@ pub async fn ask(location: &BucketLocation) -> Result<Option<Range<UnixMillis>>,
     let trust = Trust::new(location.ca_certificates.clone());
     let stream = trust.connect(&authority).await.map_err(|error| unclear(error.to_string()))?;
     let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
-    let found = certificate.and_then(|certificate| validity(certificate));
-    found.map(Some).ok_or_else(|| unclear("its dates cannot be read".into()))
+    let period = certificate.and_then(|certificate| validity(certificate));
+    period.map(Some).ok_or_else(|| unclear("its dates cannot be read".into()))
 }
 
 /// The validity of an X.509 certificate in DER.

@@ -199,7 +199,7 @@ impl StorageConnection {
         Box::pin(failover.leave(route)).await
     }
 
-    /// Sends a request that has no body worth watching and whose answer has at most `len` bytes.
+    /// Sends a request that has no body worth watching and whose answer has at most `response_bytes_max` bytes.
     ///
     /// A read is sent once more if its connection closes before the answer begins. A server may close a pooled connection
     /// without notice, as MinIO does after it has refused to overwrite an object.
@@ -210,9 +210,9 @@ impl StorageConnection {
         url: &str,
         headers: &[(String, String)],
         body: Option<&Bytes>,
-        len: u64,
+        response_bytes_max: u64,
     ) -> Result<Response, StoreError> {
-        let mut may_repeat = true;
+        let mut may_resend_read = true;
         let mut reroutes = 0;
         loop {
             self.wait_for_turn().await;
@@ -225,7 +225,7 @@ impl StorageConnection {
             if let Some(body) = body {
                 request = request.body(body.clone());
             }
-            let request = request.timeout(time_for(len)).total_timeout(time_for(len));
+            let request = request.timeout(time_for(response_bytes_max)).total_timeout(time_for(response_bytes_max));
 
             let unanswered = self.failover.as_ref().map(|failover| Unanswered::new(failover, &route));
             let answer = self.soon(what, &route, Box::pin(request.send_response_stream())).await;
@@ -243,8 +243,8 @@ impl StorageConnection {
                     let should_repeat = self.should_repeat(&route, &method, state).await;
                     (Ok(response), should_repeat)
                 }
-                Ok(Err(error)) if may_repeat && is_unanswered_read(&error) => {
-                    may_repeat = false;
+                Ok(Err(error)) if may_resend_read && is_unanswered_read(&error) => {
+                    may_resend_read = false;
                     continue;
                 }
                 Ok(Err(error)) => {
@@ -277,8 +277,8 @@ impl StorageConnection {
             fallback.retest().await;
         }
         let not_before = *self.not_before.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(left) = not_before.checked_sub(self.clock.monotonic()) {
-            self.clock.sleep(left).await;
+        if let Some(delay) = not_before.checked_sub(self.clock.monotonic()) {
+            self.clock.sleep(delay).await;
         }
     }
 
@@ -288,9 +288,9 @@ impl StorageConnection {
             return;
         }
         let value = headers.get("retry-after").and_then(|value| value.to_str().ok());
-        if let Some(pause) = value.and_then(|value| retry_after(value, self.clock.now().0)) {
+        if let Some(delay) = value.and_then(|value| retry_after(value, self.clock.now().0)) {
             let mut not_before = self.not_before.lock().unwrap_or_else(PoisonError::into_inner);
-            *not_before = (self.clock.monotonic() + pause.min(RETRY_AFTER_MAX)).max(*not_before);
+            *not_before = (self.clock.monotonic() + delay.min(RETRY_AFTER_MAX)).max(*not_before);
         }
     }
 
@@ -306,14 +306,14 @@ impl StorageConnection {
         self.expiring.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Awaits the next bytes from a route, with a timeout of `STALL`.
+    /// Awaits the next bytes from a route, with a timeout of `STALL_TIMEOUT`.
     pub async fn soon<T>(
         &self,
         what: &str,
         route: &Arc<Route>,
-        wait: impl Future<Output = T>,
+        transfer: impl Future<Output = T>,
     ) -> Result<T, StoreError> {
-        self.watch(what, route, &AtomicUsize::new(0), self.clock.sleep(STALL), wait).await
+        self.watch(what, route, &AtomicUsize::new(0), self.clock.sleep(STALL), transfer).await
     }
 
     /// Awaits a transfer that counts its `progress`. It fails when `stalled` returns, or the route is found silent.
@@ -382,18 +382,18 @@ impl StorageConnection {
         }
     }
 
-    /// Returns when `progress`, which ends at `len`, has not moved for `STALL`. The last buffered bytes get extra time
-    /// to drain over a slow link.
+    /// Returns when `progress`, which ends at `len`, has not moved for `STALL_TIMEOUT`. The last buffered bytes get
+    /// extra time to drain over a slow link.
     pub async fn stalled(&self, progress: &AtomicUsize, len: usize) {
-        let mut seen = progress.load(Relaxed);
+        let mut before = progress.load(Relaxed);
         loop {
-            let is_taken = seen >= len;
-            self.clock.sleep(if is_taken { time_for(len.min(BUFFERED_BYTES_MAX) as u64) } else { STALL }).await;
-            let now = progress.load(Relaxed);
-            if now == seen {
+            let is_all_buffered = before >= len;
+            self.clock.sleep(if is_all_buffered { time_for(len.min(BUFFERED_BYTES_MAX) as u64) } else { STALL }).await;
+            let after = progress.load(Relaxed);
+            if after == before {
                 return;
             }
-            seen = now;
+            before = after;
         }
     }
 }

@@ -128,17 +128,17 @@ fn without_paths(text: &str) -> String {
 
 /// The storage's own words, with the status.
 fn quote(status: u16, code: Option<&str>, message: Option<&str>) -> String {
-    let said: Vec<&str> = [code, message].into_iter().flatten().filter(|part| !part.trim().is_empty()).collect();
-    if said.is_empty() {
+    let parts: Vec<&str> = [code, message].into_iter().flatten().filter(|part| !part.trim().is_empty()).collect();
+    if parts.is_empty() {
         format!("HTTP status {status}")
     } else {
-        clean(&format!("{} (HTTP status {status})", said.join(": ")))
+        clean(&format!("{} (HTTP status {status})", parts.join(": ")))
     }
 }
 
 /// The storage's words, followed by advice.
 fn text(status: u16, code: Option<&str>, message: Option<&str>) -> String {
-    let said = quote(status, code, message);
+    let quoted = quote(status, code, message);
     let wants_checksum = status == 400 && message.is_some_and(|message| message.contains("Content-MD5"));
     let advice = match advice(status, code.unwrap_or_default()) {
         _ if status != 507 && names_limit(code, message) => Some(USAGE_LIMIT),
@@ -146,8 +146,8 @@ fn text(status: u16, code: Option<&str>, message: Option<&str>) -> String {
         advice => advice,
     };
     match advice {
-        Some(advice) => format!("{said}. {advice}"),
-        None => said,
+        Some(advice) => format!("{quoted}. {advice}"),
+        None => quoted,
     }
 }
 

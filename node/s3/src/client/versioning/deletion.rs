@@ -56,12 +56,12 @@ pub fn fresh_path() -> String {
 #[env::boxed]
 pub async fn probe(store: &S3ObjectStore, path: &str) -> Result<Deletion, StoreError> {
     // A full storage is the one that most needs pruning. Deleting a name that does not exist shows enough there.
-    let (version, full) = match store.put_new(path, Bytes::from_static(BODY)).await {
+    let (version, full_error) = match store.put_new(path, Bytes::from_static(BODY)).await {
         Ok(()) => {
             let response = store.ask(path, Method::HEAD, &store.line.location.key(path)?, &[], 0).await?;
             (version_id(store.well(path, response).await?.headers()), None)
         }
-        Err(full @ StoreError::Full { .. }) => (None, Some(full)),
+        Err(full_error @ StoreError::Full { .. }) => (None, Some(full_error)),
         Err(error) => return Err(error),
     };
     let Some(headers) = delete(store, path, None).await? else { return Ok(Deletion::Refused(MAY_NOT_DELETE.into())) };
@@ -72,8 +72,8 @@ pub async fn probe(store: &S3ObjectStore, path: &str) -> Result<Deletion, StoreE
     let marker = if is_marker { version_id(&headers) } else { None };
     let Some(marker) = marker else {
         // Some servers make no marker for a name that does not exist, even in a versioned bucket.
-        return match full {
-            Some(full) => Err(full),
+        return match full_error {
+            Some(full_error) => Err(full_error),
             None => Ok(Deletion::Immediate(why_no_marker(store).await?.into())),
         };
     };

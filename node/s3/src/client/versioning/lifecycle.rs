@@ -162,7 +162,7 @@ pub async fn expiry(store: &S3ObjectStore) -> Result<Option<String>, StoreError>
     }
     match expiry_under(store, rules.as_ref().ok().and_then(Option::as_ref)).await? {
         None => rules.map(|_| None),
-        found => Ok(found),
+        description => Ok(description),
     }
 }
 
@@ -172,8 +172,8 @@ async fn expiry_under(store: &S3ObjectStore, rules: Option<&Rules>) -> Result<Op
         return Ok(Some(rule));
     }
     // A test object stands in for the others only if the rules are unknown.
-    let seen = store.line.expiring().filter(|path| rules.is_none() || !path.starts_with(PROBES));
-    for path in [Some(MARKER), seen.as_deref()].into_iter().flatten() {
+    let expiring_path = store.line.expiring().filter(|path| rules.is_none() || !path.starts_with(PROBES));
+    for path in [Some(MARKER), expiring_path.as_deref()].into_iter().flatten() {
         let response = store.ask(path, Method::HEAD, &store.line.location.key(path)?, &[], 0).await?;
         if let Some(value) = response.headers().get(EXPIRATION_HEADER) {
             let value = String::from_utf8_lossy(value.as_bytes());

@@ -70,8 +70,8 @@ pub async fn repair(
     history.versions.sort_by_key(|version| likelihood(version, since));
     for version in &history.versions {
         let Some(bytes) = read(store, path, version).await? else { continue };
-        let found = sha256(store, &bytes).await;
-        let is_original = hash.map_or_else(|| marker::decode(&bytes).is_ok(), |hash| hash == found);
+        let version_hash = sha256(store, &bytes).await;
+        let is_original = hash.map_or_else(|| marker::decode(&bytes).is_ok(), |hash| hash == version_hash);
         if !is_original {
             continue;
         }
@@ -79,7 +79,7 @@ pub async fn repair(
             return Ok(Outcome::Intact);
         }
         if !dry_run {
-            store_again(store, path, bytes, &found).await?;
+            store_again(store, path, bytes, &version_hash).await?;
         }
         return Ok(Outcome::Restored);
     }

@@ -134,21 +134,21 @@ impl Plan {
     fn add(&mut self, mut history: History) {
         let markers = std::mem::take(&mut history.markers);
         let has_current = history.is_live() || markers.iter().any(|marker| marker.is_latest);
-        let (older, recent): (Vec<_>, Vec<_>) =
+        let (older_markers, recent_markers): (Vec<_>, Vec<_>) =
             markers.into_iter().partition(|marker| marker.last_modified < self.since);
-        let is_deleted = recent.iter().any(|marker| marker.is_latest);
-        self.stats.markers += recent.len() as u64;
-        self.markers.extend(recent);
+        let is_deleted = recent_markers.iter().any(|marker| marker.is_latest);
+        self.stats.markers += recent_markers.len() as u64;
+        self.markers.extend(recent_markers);
 
-        let older_marker = older.iter().map(|marker| marker.last_modified).max();
+        let deleted_before = older_markers.iter().map(|marker| marker.last_modified).max();
         let newest = history.versions.iter().map(|version| (version.last_modified, version.size)).max();
-        let Some((written, size)) = newest else {
-            self.stats.expired += u64::from(is_deleted && older_marker.is_none());
+        let Some((written_at, size)) = newest else {
+            self.stats.expired += u64::from(is_deleted && deleted_before.is_none());
             return;
         };
         self.has_unmarked |= !has_current;
         // An object that was already deleted before `since` stays so.
-        let comes_back = is_deleted && older_marker < Some(written);
+        let comes_back = is_deleted && deleted_before < Some(written_at);
         if comes_back {
             self.stats.objects += 1;
             self.stats.bytes = self.stats.bytes.saturating_add(size);

@@ -79,7 +79,7 @@ pub fn parse(body: &[u8]) -> Result<VersionPage, String> {
     match is_truncated {
         None => Err("it does not say whether it is the last one".into()),
         Some(true) if next_key.is_empty() => Err("it does not say where the next one starts".into()),
-        Some(more) => Ok(VersionPage { next: more.then_some((next_key, next_version)), ..page }),
+        Some(has_more) => Ok(VersionPage { next: has_more.then_some((next_key, next_version)), ..page }),
     }
 }
 

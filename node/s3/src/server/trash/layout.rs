@@ -35,7 +35,7 @@ pub struct Entry {
 }
 
 /// The file of a deleted object in a batch.
-pub fn entry_path(batch: &Path, bucket: &str, key: &Key, deleted: UnixMillis) -> PathBuf {
+pub fn entry_path(batch: &Path, bucket: &str, key: &Key, deleted_at: UnixMillis) -> PathBuf {
     let name = format!("{bucket},{}", key.as_str().replace('/', ","));
     let mut path = batch.to_path_buf();
     let mut rest = name.as_str();
@@ -46,22 +46,22 @@ pub fn entry_path(batch: &Path, bucket: &str, key: &Key, deleted: UnixMillis) ->
         path.push(piece);
         rest = after;
     }
-    path.join(format!("{rest}={}", deleted.0))
+    path.join(format!("{rest}={}", deleted_at.0))
 }
 
 fn parse_name(name: &str) -> Option<(String, Key, UnixMillis)> {
-    let (object, deleted) = name.split_once('=')?;
+    let (object, deleted_at) = name.split_once('=')?;
     let (bucket, key) = object.split_once(',').filter(|(bucket, _)| is_bucket(bucket))?;
-    Some((bucket.to_owned(), Key::parse(&key.replace(',', "/"))?, UnixMillis(deleted.parse().ok()?)))
+    Some((bucket.to_owned(), Key::parse(&key.replace(',', "/"))?, UnixMillis(deleted_at.parse().ok()?)))
 }
 
 /// The batches with their start times, oldest first.
 pub fn batches(trash: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
     let mut batches = Vec::new();
-    for found in if_found(fs::read_dir(trash))?.into_iter().flatten() {
-        let found = found?;
-        let start_secs = found.file_name().to_str().and_then(|name| name.parse::<u64>().ok());
-        batches.extend(start_secs.map(|start_secs| (start_secs, found.path())));
+    for dir_entry in if_found(fs::read_dir(trash))?.into_iter().flatten() {
+        let dir_entry = dir_entry?;
+        let start_secs = dir_entry.file_name().to_str().and_then(|name| name.parse::<u64>().ok());
+        batches.extend(start_secs.map(|start_secs| (start_secs, dir_entry.path())));
     }
     batches.sort();
     Ok(batches)
@@ -73,14 +73,14 @@ pub fn for_each_entry(batch: &Path, visit: &mut dyn FnMut(Entry) -> io::Result<(
 }
 
 fn walk(directory: &Path, start: &str, visit: &mut dyn FnMut(Entry) -> io::Result<()>) -> io::Result<()> {
-    for found in if_found(fs::read_dir(directory))?.into_iter().flatten() {
-        let found = found?;
-        let Some(metadata) = if_found(found.metadata())? else { continue };
-        let name = format!("{start}{}", found.file_name().to_string_lossy());
+    for dir_entry in if_found(fs::read_dir(directory))?.into_iter().flatten() {
+        let dir_entry = dir_entry?;
+        let Some(metadata) = if_found(dir_entry.metadata())? else { continue };
+        let name = format!("{start}{}", dir_entry.file_name().to_string_lossy());
         if metadata.is_dir() {
-            walk(&found.path(), &name, visit)?;
-        } else if let Some((bucket, key, deleted)) = parse_name(&name) {
-            visit(Entry { file: found.path(), bucket, key, deleted, len: metadata.len() })?;
+            walk(&dir_entry.path(), &name, visit)?;
+        } else if let Some((bucket, key, deleted_at)) = parse_name(&name) {
+            visit(Entry { file: dir_entry.path(), bucket, key, deleted: deleted_at, len: metadata.len() })?;
         }
     }
     Ok(())

@@ -49,7 +49,10 @@ impl TrashStats {
 
 impl std::iter::Sum for TrashStats {
     fn sum<I: Iterator<Item = Self>>(all: I) -> Self {
-        all.fold(Self::default(), |sum, it| Self { objects: sum.objects + it.objects, bytes: sum.bytes + it.bytes })
+        all.fold(Self::default(), |sum, stats| Self {
+            objects: sum.objects + stats.objects,
+            bytes: sum.bytes + stats.bytes,
+        })
     }
 }
 
@@ -76,7 +79,7 @@ pub fn holds(root: &Path, storage: &Storage) -> io::Result<bool> {
     let Some(file) = if_found(fs::OpenOptions::new().read(true).open(path))? else { return Ok(false) };
     let mut bytes = Vec::new();
     file.take(MARKER_BYTES_MAX as u64).read_to_end(&mut bytes)?;
-    Ok(marker::decode(&bytes).is_ok_and(|found| found == storage.repository))
+    Ok(marker::decode(&bytes).is_ok_and(|repository| repository == storage.repository))
 }
 
 /// Removes every object from the trash of the storage directory `root`. With `dry_run` it only counts them.
@@ -84,14 +87,18 @@ pub fn empty(root: &Path, dry_run: bool) -> io::Result<TrashStats> {
     Ok(empty_locations(root, None, dry_run)?.into_values().sum())
 }
 
-/// Empties the trash of `only` one location, which is written as `BUCKET/PREFIX`, or else of all, because several
+/// Empties the trash of `only_location`, which is written as `BUCKET/PREFIX`, or else of all locations, because several
 /// clusters may share a storage. Returns the figures of each location. With `dry_run` it only counts.
-pub fn empty_locations(root: &Path, only: Option<&str>, dry_run: bool) -> io::Result<BTreeMap<String, TrashStats>> {
+pub fn empty_locations(
+    root: &Path,
+    only_location: Option<&str>,
+    dry_run: bool,
+) -> io::Result<BTreeMap<String, TrashStats>> {
     let mut stats = BTreeMap::<String, TrashStats>::new();
     for (_, batch) in batches(&root.join(TRASH))? {
         for_each_entry(&batch, &mut |entry| {
             let location = location_of(&entry);
-            if !is_selected(&location, only) {
+            if !is_selected(&location, only_location) {
                 return Ok(());
             }
             if dry_run || if_found(fs::remove_file(&entry.file))?.is_some() {
@@ -117,13 +124,13 @@ fn remove_empty_directories(top: &Path) {
     let _ = fs::remove_dir(top);
 }
 
-/// Measures the backup data in the trash of `only` one location, or else of all. Everything counts except the cluster's
-/// own records, such as ledger backups, which the cluster keeps replacing.
-pub fn backup_data(root: &Path, only: Option<&str>) -> io::Result<TrashStats> {
+/// Measures the backup data in the trash of `only_location`, or else of all locations. Everything counts except the
+/// cluster's own records, such as ledger backups, which the cluster keeps replacing.
+pub fn backup_data(root: &Path, only_location: Option<&str>) -> io::Result<TrashStats> {
     let mut stats = TrashStats::default();
     for (_, batch) in batches(&root.join(TRASH))? {
         for_each_entry(&batch, &mut |entry| {
-            if is_selected(&location_of(&entry), only) && !is_cluster_record(&entry.key) {
+            if is_selected(&location_of(&entry), only_location) && !is_cluster_record(&entry.key) {
                 stats.add(&entry);
             }
             Ok(())
@@ -132,8 +139,8 @@ pub fn backup_data(root: &Path, only: Option<&str>) -> io::Result<TrashStats> {
     Ok(stats)
 }
 
-fn is_selected(location: &str, only: Option<&str>) -> bool {
-    only.is_none_or(|only| only.trim_matches('/') == location)
+fn is_selected(location: &str, only_location: Option<&str>) -> bool {
+    only_location.is_none_or(|only| only.trim_matches('/') == location)
 }
 
 /// Whether a key is below the directory `cluster` of its repository.

@@ -94,16 +94,16 @@ impl Trash {
     pub(super) fn open(root: &Path, clock: Arc<dyn Clock>) -> io::Result<Self> {
         let path = root.join(TRASH);
         let read = |name: &str| fs::read_to_string(path.join(name)).ok()?.trim().parse::<u64>().ok();
-        let absence = match read(LAST_SEEN) {
+        let absence_secs = match read(LAST_SEEN) {
             Some(last_seen) if is_removable(root) => {
                 (clock.now().0 / 1000).saturating_sub(last_seen).min(ABSENCE_SECS_MAX)
             }
             _ => 0,
         };
-        let saved = read(CLOCK).map(|secs| secs.saturating_add(absence));
+        let saved_secs = read(CLOCK).map(|secs| secs.saturating_add(absence_secs));
         // A batch is named after a time that the clock has reached, even if that time was never saved.
-        let newest = batches(&path)?.last().map(|(start_secs, _)| *start_secs);
-        let opened_secs = saved.max(newest).unwrap_or(0);
+        let newest_batch_secs = batches(&path)?.last().map(|(start_secs, _)| *start_secs);
+        let opened_secs = saved_secs.max(newest_batch_secs).unwrap_or(0);
         Ok(Self {
             path,
             opened_secs,
@@ -144,11 +144,11 @@ impl Trash {
     fn rename(&self, file: &Path, bucket: &str, key: &Key) -> io::Result<PathBuf> {
         let _naming = self.naming.lock().unwrap_or_else(PoisonError::into_inner);
         let batch = self.path.join((self.running_secs() / BATCH_SECS * BATCH_SECS).to_string());
-        let mut deleted = self.clock.now();
-        while entry_path(&batch, bucket, key, deleted).try_exists()? {
-            deleted.0 += 1;
+        let mut deleted_at = self.clock.now();
+        while entry_path(&batch, bucket, key, deleted_at).try_exists()? {
+            deleted_at.0 += 1;
         }
-        let entry = entry_path(&batch, bucket, key, deleted);
+        let entry = entry_path(&batch, bucket, key, deleted_at);
         private_dir(parent(&entry)?)?;
         fs::rename(file, &entry)?;
         Ok(entry)
@@ -199,13 +199,13 @@ impl Trash {
         blocking: Arc<dyn Blocking>,
         mut stopping: watch::Receiver<bool>,
     ) {
-        let mut stops = false;
-        while !stops {
+        let mut is_stopping = false;
+        while !is_stopping {
             let trash = self.clone();
             if let Err(error) = run_blocking(&*blocking, move || trash.expire()).await {
                 tracing::warn!(target: "node::s3_server::trash", %error, "expired objects cannot be removed from the trash");
             }
-            stops = tokio::select! {
+            is_stopping = tokio::select! {
                 _ = stopping.wait_for(|stop| *stop) => true,
                 () = self.wait_for_disk() => false,
             };

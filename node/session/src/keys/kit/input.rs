@@ -154,7 +154,7 @@ pub(super) fn typed(what: &str) -> Result<KitWords, CliError> {
     say(&format!("Type the {WORDS} words of the {what}, one or more per line. Four letters of each are enough."));
     let mut typed = Typed::default();
     loop {
-        let missing = match typed.whole() {
+        let last_error = match typed.whole() {
             Ok(kit) => return Ok(kit),
             Err(error @ WordsError::Missing(_)) => {
                 say(&format!("Word {}:", typed.next()));
@@ -171,7 +171,7 @@ pub(super) fn typed(what: &str) -> Result<KitWords, CliError> {
         let mut line = Zeroizing::new(String::new());
         let read = io::stdin().lock().read_line(&mut line);
         if read.map_err(|error| CliError::invalid(format!("cannot read from the terminal: {error}")))? == 0 {
-            return Err(CliError::invalid(missing.to_string()));
+            return Err(CliError::invalid(last_error.to_string()));
         }
         if let Err(error) = typed.take(&line) {
             say(&error.to_string());

@@ -52,9 +52,13 @@ impl Sheet {
         client.link().try_for(ORCHESTRATOR_TIMEOUT);
         let storage = client.storage().await;
         let earlier = client.profile().all().rev().skip(1).filter_map(MachineKeys::kit).collect();
-        let known = client.link().trust().addresses;
-        let local = known.iter().flat_map(|all| addresses::each(all)).filter(|one| !addresses::is_public(one));
-        let public = known.iter().filter_map(|all| addresses::each(all).find(|one| addresses::is_public(one)));
+        let address_lists = client.link().trust().addresses;
+        let local = address_lists
+            .iter()
+            .flat_map(|list| addresses::each(list))
+            .filter(|address| !addresses::is_public(address));
+        let public =
+            address_lists.iter().filter_map(|list| addresses::each(list).find(|address| addresses::is_public(address)));
         let orchestrators = local.chain(public).map(str::to_owned).collect();
         let client = if storage.is_ok() { client.current_enrollment().await } else { client.enrollment().clone() };
         Ok(Self { client, kit, earlier, storage, orchestrators })
@@ -103,10 +107,11 @@ impl Sheet {
 
     /// The command with which another machine replaces this one.
     pub(super) fn recover_command(&self) -> String {
-        let each = self.orchestrators.iter().map(|address| format!("--orchestrator {}", text::word(address)));
+        let orchestrator_options =
+            self.orchestrators.iter().map(|address| format!("--orchestrator {}", text::word(address)));
         ["  nuthatch recover --to DIRECTORY".to_owned()]
             .into_iter()
-            .chain(each)
+            .chain(orchestrator_options)
             .collect::<Vec<_>>()
             .join(text::OPTION_BREAK)
     }

@@ -83,8 +83,8 @@ fn list(group: Option<&str>) -> io::Result<Vec<LogicalVolume>> {
 
 /// The current state of one logical volume.
 fn current(group: &str, name: &str) -> io::Result<LogicalVolume> {
-    let found = list(Some(group))?.into_iter().find(|volume| volume.lv_name == name);
-    found.ok_or_else(|| io::Error::other(format!("lvs does not list {group}/{name}")))
+    let listed = list(Some(group))?.into_iter().find(|volume| volume.lv_name == name);
+    listed.ok_or_else(|| io::Error::other(format!("lvs does not list {group}/{name}")))
 }
 
 /// The machine's logical volumes, listed on first use.
@@ -95,7 +95,8 @@ impl Inventory {
     /// The logical volume with this `MAJOR:MINOR`, or `None` if there is none or `lvs` is not installed. Another
     /// failure of `lvs` is an error only for a device that sysfs shows to be a logical volume.
     pub fn find(&mut self, device: &str) -> Result<Option<LogicalVolume>, String> {
-        let has_number = |it: &&LogicalVolume| format!("{}:{}", it.lv_kernel_major, it.lv_kernel_minor) == device;
+        let has_number =
+            |volume: &&LogicalVolume| format!("{}:{}", volume.lv_kernel_major, volume.lv_kernel_minor) == device;
         match self.0.get_or_insert_with(|| list(None)) {
             Ok(volumes) => Ok(volumes.iter().find(has_number).cloned()),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -106,48 +107,48 @@ impl Inventory {
 }
 
 /// Takes and mounts the snapshots of the candidates that are on LVM, and returns them.
-pub(super) fn take(job: &mut Job<'_>, candidates: &[Candidate<'_>]) -> Vec<Snapshot> {
-    let overflows = Overflows::of(job.disk);
+pub(super) fn take(run: &mut Job<'_>, candidates: &[Candidate<'_>]) -> Vec<Snapshot> {
+    let overflows = Overflows::of(run.disk);
     // A volume that gets no snapshot must not take a share of the free space.
     let mut origins = Vec::new();
     for candidate in candidates {
         let Some(origin) = &candidate.logical_volume else { continue };
-        let may_do_harm = !origin.is_thin() && !job.scope.is_required;
+        let may_do_harm = !origin.is_thin() && !run.scope.is_required;
         let harm = if may_do_harm { thick::harm(candidate.mount) } else { None };
         match harm {
-            Some(reason) => candidate.mark(&Volume::Declined(reason), &mut job.volumes),
+            Some(reason) => candidate.mark(&Volume::Declined(reason), &mut run.volumes),
             None => origins.push((candidate, origin)),
         }
     }
 
-    let mut taken = Vec::new();
+    let mut snapshots = Vec::new();
     for (number, (candidate, origin)) in origins.iter().enumerate() {
         let sharers = origins.iter().filter(|(_, other)| other.vg_name == origin.vg_name && !other.is_thin()).count();
         let demands = thick::Demands {
             sharers: sharers as u64,
-            own_bytes: thick::own_bytes(job.disk, candidate.mount),
+            own_bytes: thick::own_bytes(run.disk, candidate.mount),
             overflowed_bytes: overflows.bytes(&origin.full_name()),
-            is_required: job.scope.is_required,
+            is_required: run.scope.is_required,
         };
-        let name = format!("{}-{number}", job.workspace.snapshot_name());
+        let name = format!("{}-{number}", run.workspace.snapshot_name());
         let mounted = options(origin, &demands)
-            .and_then(|options| snapshot(job, origin, &name, &candidate.mount.file_system, &options).map_err(failed));
+            .and_then(|options| snapshot(run, origin, &name, &candidate.mount.file_system, &options).map_err(failed));
         match mounted {
             Ok((volume, point)) => {
                 match candidate.mount.keep_busy() {
                     Ok(descriptor) => {
-                        job.descriptors.push(descriptor);
-                        candidate.redirect("lvm", &point, job);
+                        run.descriptors.push(descriptor);
+                        candidate.redirect("lvm", &point, run);
                     }
-                    Err(error) => candidate.fail(&error, &mut job.volumes),
+                    Err(error) => candidate.fail(&error, &mut run.volumes),
                 }
-                let yielding_to = (!job.scope.is_required).then(|| candidate.mount.point.clone());
-                taken.push(Snapshot { volume, yielding_to, overflows: overflows.clone() });
+                let yielding_to = (!run.scope.is_required).then(|| candidate.mount.point.clone());
+                snapshots.push(Snapshot { volume, yielding_to, overflows: overflows.clone() });
             }
-            Err(state) => candidate.mark(&state, &mut job.volumes),
+            Err(state) => candidate.mark(&state, &mut run.volumes),
         }
     }
-    taken
+    snapshots
 }
 
 /// The options of `lvcreate` for the kind of snapshot, or the reason why there is no space for it.
@@ -162,21 +163,21 @@ fn options(origin: &LogicalVolume, demands: &thick::Demands) -> Result<Vec<Strin
 
 /// Takes and mounts one snapshot. The device stays writable, because even a read-only mount may replay the journal.
 fn snapshot(
-    job: &mut Job<'_>,
+    run: &mut Job<'_>,
     origin: &LogicalVolume,
     name: &str,
     file_system: &str,
     options: &[String],
 ) -> io::Result<(LogicalVolume, PathBuf)> {
     let mut create = command("lvcreate");
-    create.args(["--snapshot", "--name", name, "--addtag", &job.workspace.snapshot_name()]).args(options);
-    job.journal.record(|locations| locations.volume_groups.insert(origin.vg_name.clone()))?;
-    job.workspace.run(create.arg(origin.full_name()))?;
+    create.args(["--snapshot", "--name", name, "--addtag", &run.workspace.snapshot_name()]).args(options);
+    run.journal.record(|locations| locations.volume_groups.insert(origin.vg_name.clone()))?;
+    run.workspace.run(create.arg(origin.full_name()))?;
     let snapshot = current(&origin.vg_name, name)?;
     let options = if file_system == "xfs" { "ro,nouuid" } else { "ro" };
-    let point = job.workspace.mount(name, file_system, options, &snapshot.lv_dm_path).inspect_err(|_| {
+    let point = run.workspace.mount(name, file_system, options, &snapshot.lv_dm_path).inspect_err(|_| {
         // Nothing would watch the unused snapshot grow. If this fails, the removal at the end tries again.
-        let _ = job.workspace.run(command("lvremove").arg("--yes").arg(snapshot.full_name()));
+        let _ = run.workspace.run(command("lvremove").arg("--yes").arg(snapshot.full_name()));
     })?;
     Ok((snapshot, point))
 }
@@ -243,9 +244,9 @@ pub fn remove(workspace: &Workspace, group: &str) -> io::Result<()> {
     let name = workspace.snapshot_name();
     let is_ours =
         |volume: &&LogicalVolume| volume.lv_name.starts_with(&name) && volume.lv_tags.split(',').any(|tag| tag == name);
-    let ours: Vec<String> = list(Some(group))?.iter().filter(is_ours).map(LogicalVolume::full_name).collect();
-    if !ours.is_empty() {
-        workspace.run(command("lvremove").arg("--yes").args(ours))?;
+    let own_snapshots: Vec<String> = list(Some(group))?.iter().filter(is_ours).map(LogicalVolume::full_name).collect();
+    if !own_snapshots.is_empty() {
+        workspace.run(command("lvremove").arg("--yes").args(own_snapshots))?;
     }
     Ok(())
 }

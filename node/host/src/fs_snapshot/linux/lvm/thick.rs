@@ -78,29 +78,30 @@ pub struct Demands {
 /// origin can need.
 pub fn extents(origin: &LogicalVolume, demands: &Demands) -> Result<u64, Volume> {
     let number = |text: &str| text.parse::<u64>().map_err(|_| Volume::Failed(format!("lvs gives {text:?} as a size")));
-    let size = number(&origin.lv_size)?;
-    let extent = number(&origin.vg_extent_size)?.max(1);
+    let origin_bytes = number(&origin.lv_size)?;
+    let extent_bytes = number(&origin.vg_extent_size)?.max(1);
     let available_extents = number(&origin.vg_free_count)? / 2 / demands.sharers.max(1);
 
     // A snapshot of this size can hold every block of its origin, and so cannot overflow.
-    let whole_origin = size + size / TABLE_DIVISOR + HEADER_BYTES;
-    let after_overflow = demands.overflowed_bytes.unwrap_or_default().saturating_mul(GROWTH).min(whole_origin);
-    let wanted = ((size / DIVISOR).max(BYTES_WANTED) + demands.own_bytes).max(after_overflow);
-    let extents = wanted.div_ceil(extent).min(available_extents);
+    let whole_origin_bytes = origin_bytes + origin_bytes / TABLE_DIVISOR + HEADER_BYTES;
+    let bytes_after_overflow =
+        demands.overflowed_bytes.unwrap_or_default().saturating_mul(GROWTH).min(whole_origin_bytes);
+    let wanted_bytes = ((origin_bytes / DIVISOR).max(BYTES_WANTED) + demands.own_bytes).max(bytes_after_overflow);
+    let extents = wanted_bytes.div_ceil(extent_bytes).min(available_extents);
 
-    let bytes = extents * extent;
-    let bytes_min = BYTES_MIN.clamp(size / DIVISOR_MAX, size);
+    let bytes = extents * extent_bytes;
+    let bytes_min = BYTES_MIN.clamp(origin_bytes / DIVISOR_MAX, origin_bytes);
     let too_little = format!("the volume group {} has too little free space", origin.vg_name);
     let reason = if bytes < bytes_min {
         format!("{too_little} for a snapshot")
     } else if demands.is_required {
         return Ok(extents);
-    } else if bytes < after_overflow {
+    } else if bytes < bytes_after_overflow {
         format!(
             "an earlier LVM snapshot overflowed, and {too_little} for one of {} MiB",
-            after_overflow.div_ceil(1 << 20)
+            bytes_after_overflow.div_ceil(1 << 20)
         )
-    } else if bytes < (bytes_min + demands.own_bytes).min(size) {
+    } else if bytes < (bytes_min + demands.own_bytes).min(origin_bytes) {
         format!("{too_little} for a snapshot that also holds the backup's own writes to its data directory")
     } else {
         return Ok(extents);

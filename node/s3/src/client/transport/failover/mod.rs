@@ -191,8 +191,8 @@ impl Failover {
         let route = route.clone();
         self.spawn(async move {
             let latency = failover.check(&route).await.unwrap_or_default();
-            let pause = CHECK_PAUSE.max(latency * CHECK_PAUSE_LATENCIES);
-            *lock(&route.liveness.next_check) = failover.clock.monotonic() + pause;
+            let delay = CHECK_PAUSE.max(latency * CHECK_PAUSE_LATENCIES);
+            *lock(&route.liveness.next_check) = failover.clock.monotonic() + delay;
         });
     }
 
@@ -207,15 +207,15 @@ impl Failover {
         if addresses.len() < 2 {
             return None;
         }
-        let Pong { address: alive, latency } = self.pinger.race(&addresses, CHECK_TIMEOUT).await?;
+        let Pong { address: live_address, latency } = self.pinger.race(&addresses, CHECK_TIMEOUT).await?;
 
-        let first = addresses[0];
+        let first_address = addresses[0];
         let may_be_in_use = |address: &SocketAddr| match route.address {
             Some(pinned) => *address == pinned,
             // Many networks carry only one IP version, and the HTTP library avoids the other by itself.
-            None => address.is_ipv4() == alive.is_ipv4(),
+            None => address.is_ipv4() == live_address.is_ipv4(),
         };
-        addresses.retain(|address| *address != alive && may_be_in_use(address));
+        addresses.retain(|address| *address != live_address && may_be_in_use(address));
         let grace = GRACE + latency * GRACE_LATENCIES;
         let mut pings = Vec::new();
         for address in &addresses {
@@ -226,10 +226,10 @@ impl Failover {
             return Some(latency);
         }
 
-        self.pin(route, alive).await;
+        self.pin(route, live_address).await;
         if !self.is_current(route) {
             // Requests by name wait at the first address, unless it has refused them or DNS has changed the order.
-            let is_first_silent = addresses[0] == first && reactions[0] == Reaction::Silent;
+            let is_first_silent = addresses[0] == first_address && reactions[0] == Reaction::Silent;
             let is_certain = route.address.is_some() || is_first_silent;
             route.liveness.idle_max.get_or_init(|| if is_certain { SUSPICION } else { DOUBTFUL_IDLE_MAX });
         }

@@ -47,15 +47,15 @@ impl Pinger {
         Ok(Self { greeting, clock })
     }
 
-    /// The first address that answers within `limit`. Earlier ones are preferred.
-    pub async fn race(&self, addresses: &[SocketAddr], limit: Duration) -> Option<Pong> {
-        timeout(limit, self.first_pong(addresses, HEAD_START)).await.ok()?
+    /// The first address that answers within `time_limit`. Earlier ones are preferred.
+    pub async fn race(&self, addresses: &[SocketAddr], time_limit: Duration) -> Option<Pong> {
+        timeout(time_limit, self.first_pong(addresses, HEAD_START)).await.ok()?
     }
 
-    /// Pings an address several times within `limit`.
-    pub async fn test(&self, address: SocketAddr, limit: Duration) -> Reaction {
+    /// Pings an address several times within `time_limit`.
+    pub async fn test(&self, address: SocketAddr, time_limit: Duration) -> Reaction {
         let attempts = [address; ATTEMPTS as usize];
-        match timeout(limit, self.first_pong(&attempts, limit / ATTEMPTS)).await {
+        match timeout(time_limit, self.first_pong(&attempts, time_limit / ATTEMPTS)).await {
             Ok(Some(_)) => Reaction::Answers,
             Ok(None) => Reaction::Refuses,
             Err(_) => Reaction::Silent,
