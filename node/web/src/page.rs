@@ -23,7 +23,7 @@ use node_session::error::CliError;
 use protocol::ids::ClientId;
 use tokio::time::Instant;
 
-use super::{command::CommandLine, error::PageError, fleet::policy_preview::Effects};
+use super::{command::CommandLine, error::PageError, fleet::Effects};
 
 /// The role of the server's key. It only selects what is shown; the orchestrators enforce it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

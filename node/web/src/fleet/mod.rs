@@ -2,37 +2,17 @@
 //!
 //! The pages hold no state of the cluster. Each request asks the orchestrators with the operator's key, so the
 //! orchestrators apply the same roles as to commands.
+//!
+//! Each folder has the pages about one subject, and its `mod.rs` is the main page. All routes are in [`router`].
 
 mod access;
-mod activity;
-mod alert_targets;
-mod chosen;
+mod charts;
 mod cluster;
-mod health;
-mod holds;
 mod machine;
-mod machine_actions;
-mod machine_settings;
-mod missing;
-mod new_copy;
-mod order_restore;
 mod overview;
 mod policies;
-mod policy_controls;
-mod policy_editor;
-mod policy_form;
-pub(super) mod policy_preview;
-mod recovery;
 mod report;
-mod retention_words;
-mod run_chart;
-mod runs;
 mod sample;
-mod sheet;
-mod simple_settings;
-mod snapshots;
-mod space;
-mod standing;
 mod storage;
 mod tokens;
 pub(super) mod widgets;
@@ -52,6 +32,13 @@ use node_session::{
 };
 use protocol::{crypto::encryption::EncryptedBox, time::UnixMillis};
 
+pub(super) use self::policies::preview::Effects;
+use self::{
+    cluster::{alert_targets, health},
+    machine::{holds, order_restore, recovery, runs, snapshots},
+    policies::{editor, simple_form},
+    storage::{new_copy, sheet},
+};
 pub use self::{overview::fleet_html, sample::SampleHistory};
 use super::error::PageError;
 use crate::routes::{get, post};
@@ -187,8 +174,8 @@ pub(super) fn router(fleet: Arc<Fleet>) -> Router {
     let pages = Router::new()
         .route("/fleet", get(overview::show))
         .route("/fleet/health", get(cluster::health))
-        .route("/fleet/{client}", get(machine::show).merge(post(machine_actions::act)))
-        .route("/fleet/{client}/settings", get(machine_settings::show).merge(post(machine_settings::submit)))
+        .route("/fleet/{client}", get(machine::show).merge(post(machine::actions::act)))
+        .route("/fleet/{client}/settings", get(simple_form::show).merge(post(simple_form::submit)))
         .route("/fleet/{client}/snapshots", get(snapshots::show).merge(post(snapshots::submit)))
         .route("/fleet/{client}/errors", post(runs::ask_for_errors))
         .route("/fleet/{client}/holds", get(holds::preview_release).merge(post(holds::release)))
@@ -214,7 +201,7 @@ pub(super) fn router(fleet: Arc<Fleet>) -> Router {
         .route("/storage/audit", get(cluster::audit_log))
         .route("/policies", get(policies::list))
         .route("/policies/history", get(policies::history))
-        .route("/policies/edit", get(policy_editor::show).merge(post(policy_editor::submit)))
+        .route("/policies/edit", get(editor::show).merge(post(editor::submit)))
         .route("/tokens", get(tokens::list).merge(post(tokens::create)))
         .route("/tokens/revoke", post(tokens::revoke))
         .with_state(fleet.clone());

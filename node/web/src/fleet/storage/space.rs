@@ -9,12 +9,12 @@ use protocol::{
     wire::{LocationStatus, StorageCopies, StorageHealth},
 };
 
-use super::widgets::{Badge, Moment, shown, tone};
+use crate::fleet::widgets::{Badge, Moment, shown, tone};
 
 /// The used share of a storage, with the forecast.
 #[derive(Template)]
 #[template(path = "fleet/gauge.html")]
-pub(super) struct Gauge {
+pub(crate) struct Gauge {
     tone: &'static str,
     figure: String,
     percent: Option<u64>,
@@ -24,7 +24,7 @@ pub(super) struct Gauge {
 }
 
 impl Gauge {
-    pub(super) fn new(storage: &StorageHealth, now: UnixMillis) -> Self {
+    pub(crate) fn new(storage: &StorageHealth, now: UnixMillis) -> Self {
         let locked = storage.locks().into_iter();
         Self {
             locks: locked.map(|(name, status)| locks::sentence(&shown(&name), &status, now, human::time)).collect(),
@@ -52,16 +52,16 @@ fn space_summary(storage: &StorageHealth) -> String {
 }
 
 /// The two cards about one storage on the fleet page.
-pub(super) struct StorageCards {
-    pub(super) name: String,
-    pub(super) repository: String,
-    pub(super) gauge: Gauge,
+pub(crate) struct StorageCards {
+    pub(crate) name: String,
+    pub(crate) repository: String,
+    pub(crate) gauge: Gauge,
     /// The name and the age of each copy.
-    pub(super) copies: Vec<(String, Moment)>,
+    pub(crate) copies: Vec<(String, Moment)>,
 }
 
 impl StorageCards {
-    pub(super) fn new(storage: &StorageHealth, now: UnixMillis) -> Self {
+    pub(crate) fn new(storage: &StorageHealth, now: UnixMillis) -> Self {
         let copies = storage.copies.iter().map(|(name, at)| (shown(name), Moment::or(*at, now, "Incomplete")));
         Self {
             name: shown(&storage.name),
@@ -73,20 +73,20 @@ impl StorageCards {
 }
 
 /// One copy on the storage page.
-pub(super) struct CopyRow {
-    pub(super) name: String,
-    pub(super) url: String,
-    pub(super) badge: Badge,
-    pub(super) age: Moment,
-    pub(super) size: String,
-    pub(super) checked: Moment,
+pub(crate) struct CopyRow {
+    pub(crate) name: String,
+    pub(crate) url: String,
+    pub(crate) badge: Badge,
+    pub(crate) age: Moment,
+    pub(crate) size: String,
+    pub(crate) checked: Moment,
     /// The present work, or the reason why the last round failed.
-    pub(super) remark: String,
-    pub(super) percent: Option<u64>,
+    pub(crate) remark: String,
+    pub(crate) percent: Option<u64>,
 }
 
 impl CopyRow {
-    pub(super) fn all(storage: &StorageCopies, now: UnixMillis) -> Vec<Self> {
+    pub(crate) fn all(storage: &StorageCopies, now: UnixMillis) -> Vec<Self> {
         storage.copies.iter().map(|copy| Self::new(copy, now)).collect()
     }
 

@@ -19,16 +19,14 @@ use protocol::{
 };
 use serde::Deserialize;
 
-use super::{
-    Fleet, Shared,
-    chosen::Chosen,
-    machine_actions::ONE_DAY,
-    read,
-    widgets::{Moment, with_query},
-};
+use super::{actions::ONE_DAY, chosen::Chosen};
 use crate::{
     command::CommandLine,
     error::PageError,
+    fleet::{
+        Fleet, Shared, read,
+        widgets::{Moment, with_query},
+    },
     page::{Page, render},
     restore::decode_path,
 };
@@ -50,7 +48,7 @@ struct RestorePage {
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(super) struct RestoreForm {
+pub(crate) struct RestoreForm {
     /// The snapshot's full id, or nothing for the latest.
     snapshot: String,
     /// The path as it was typed.
@@ -111,7 +109,7 @@ impl RestorePage {
     }
 }
 
-pub(super) async fn show(
+pub(crate) async fn show(
     State(fleet): Shared,
     page: Page,
     Path(wanted): Path<String>,
@@ -127,7 +125,7 @@ pub(super) async fn show(
     render(&RestorePage::load(&fleet, page, machine, form).await?)
 }
 
-pub(super) async fn submit(
+pub(crate) async fn submit(
     State(fleet): Shared,
     page: Page,
     Path(wanted): Path<String>,

@@ -9,10 +9,11 @@ use axum::{
 use node_admin::token::recovery::{self, Request};
 use serde::Deserialize;
 
-use super::{Shared, chosen::Chosen, machine_actions::ONE_DAY, read};
+use super::{actions::ONE_DAY, chosen::Chosen};
 use crate::{
     command::CommandLine,
     error::PageError,
+    fleet::{Shared, read},
     page::{NewToken, Notice, Page, Prose, render},
 };
 
@@ -38,7 +39,7 @@ struct RecoveryPage {
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(super) struct TokenForm {
+pub(crate) struct TokenForm {
     read_only: Option<String>,
 }
 
@@ -54,7 +55,7 @@ fn may_be_replaced_by_household(machine: &Chosen) -> bool {
     machine.has_recovery_key() && !machine.client.is_ended()
 }
 
-pub(super) async fn show(State(fleet): Shared, page: Page, Path(wanted): Path<String>) -> Result<Response, PageError> {
+pub(crate) async fn show(State(fleet): Shared, page: Page, Path(wanted): Path<String>) -> Result<Response, PageError> {
     let all = read(fleet.session.operator.clients_anywhere()).await?;
     let machine = Chosen::among(&all, &wanted)?;
     let is_server = machine.is_households_server(&fleet).await;
@@ -73,7 +74,7 @@ pub(super) async fn show(State(fleet): Shared, page: Page, Path(wanted): Path<St
     })
 }
 
-pub(super) async fn create(
+pub(crate) async fn create(
     State(fleet): Shared,
     page: Page,
     Path(wanted): Path<String>,

@@ -12,52 +12,52 @@ use protocol::{
     wire::{ClientStatus, Health},
 };
 
-use super::{
-    activity::Strip,
+use crate::fleet::{
+    charts::Strip,
     widgets::{Badge, Moment, label, shown},
 };
 
 /// A client with its decoded health.
-pub(super) struct Machine<'a> {
-    pub(super) client: &'a ClientStatus,
-    pub(super) health: Health,
-    pub(super) verdict: MachineVerdict,
+pub(crate) struct Machine<'a> {
+    pub(crate) client: &'a ClientStatus,
+    pub(crate) health: Health,
+    pub(crate) verdict: MachineVerdict,
 }
 
 /// The facts about a machine that the fleet's table and the machine's page both show.
-pub(super) struct Facts {
-    pub(super) id: String,
-    pub(super) name: String,
-    pub(super) tags: Vec<String>,
-    pub(super) badge: Badge,
-    pub(super) is_silenced: bool,
-    pub(super) last: Moment,
-    pub(super) next: Moment,
+pub(crate) struct Facts {
+    pub(crate) id: String,
+    pub(crate) name: String,
+    pub(crate) tags: Vec<String>,
+    pub(crate) badge: Badge,
+    pub(crate) is_silenced: bool,
+    pub(crate) last: Moment,
+    pub(crate) next: Moment,
     /// The backup that is running or waiting.
-    pub(super) current: Option<CurrentBackup>,
+    pub(crate) current: Option<CurrentBackup>,
     /// The age of the newest snapshot in a copy, if the cluster has one.
-    pub(super) copied: Option<Moment>,
+    pub(crate) copied: Option<Moment>,
     /// The age of the last passed check.
-    pub(super) checked: Moment,
+    pub(crate) checked: Moment,
     /// The share of the data that it read.
-    pub(super) check_share: Option<String>,
-    pub(super) size: String,
-    pub(super) strip: Option<Strip>,
+    pub(crate) check_share: Option<String>,
+    pub(crate) size: String,
+    pub(crate) strip: Option<Strip>,
 }
 
-pub(super) struct CurrentBackup {
-    pub(super) text: String,
-    pub(super) is_running: bool,
-    pub(super) percent: Option<u64>,
+pub(crate) struct CurrentBackup {
+    pub(crate) text: String,
+    pub(crate) is_running: bool,
+    pub(crate) percent: Option<u64>,
 }
 
 impl<'a> Machine<'a> {
-    pub(super) fn new(client: &'a ClientStatus) -> Self {
+    pub(crate) fn new(client: &'a ClientStatus) -> Self {
         let health = client.health().unwrap_or_else(|| Health { tags: summary::tags(client), ..Health::default() });
         Self { client, health, verdict: MachineVerdict::of_client(client) }
     }
 
-    pub(super) fn is_paused(&self, now: UnixMillis) -> bool {
+    pub(crate) fn is_paused(&self, now: UnixMillis) -> bool {
         self.health.report.as_ref().and_then(|(_, report)| report.paused).is_some_and(|until| until > now)
     }
 
@@ -92,7 +92,7 @@ impl<'a> Machine<'a> {
         Some(CurrentBackup { text: label(&text), is_running, percent: activity::percent(running, restoring) })
     }
 
-    pub(super) fn facts(&self, now: UnixMillis) -> Facts {
+    pub(crate) fn facts(&self, now: UnixMillis) -> Facts {
         let verdict = &self.verdict;
         let activity = self.client.activity();
         let last_check = self.client.last_passed_check();
@@ -116,7 +116,7 @@ impl<'a> Machine<'a> {
 }
 
 /// The sentence at the top of the fleet page, and its tone. `cluster_issues` is `None` during their check.
-pub(super) fn headline(coverage: Option<Coverage>, cluster_issues: Option<&ClusterIssues>) -> (String, &'static str) {
+pub(crate) fn headline(coverage: Option<Coverage>, cluster_issues: Option<&ClusterIssues>) -> (String, &'static str) {
     let tone = cluster_issues.unwrap_or(&ClusterIssues::default()).tone(coverage).name();
     // The machines alone would give good news that the cluster's state may contradict.
     let is_good_news = coverage.is_some_and(|it| it.total > 0 && it.protected == it.total);

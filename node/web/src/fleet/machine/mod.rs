@@ -1,4 +1,17 @@
 //! The page of one machine: its health issues, its running backup, its jobs, its history and its orders.
+//!
+//! `actions` handles its buttons, and `runs` draws its history. `snapshots`, `holds`, `order_restore` and `recovery` are
+//! the pages below it, which find their machine with `chosen`. `standing` has the facts that the overview shows too.
+
+pub(super) mod actions;
+pub(super) mod chosen;
+pub(super) mod holds;
+pub(super) mod order_restore;
+pub(super) mod recovery;
+mod run_chart;
+pub(super) mod runs;
+pub(super) mod snapshots;
+pub(super) mod standing;
 
 use std::time::Duration;
 
@@ -24,15 +37,17 @@ use protocol::{
     wire::{ClientStatus, OrderStatus},
 };
 
-use super::{
-    Fleet, Shared,
+use self::{
+    actions::{Action, pause_dates},
     chosen::Chosen,
     holds::release_command,
-    machine_actions::{Action, pause_dates},
-    read, read_within,
     runs::Runs,
-    simple_settings::Summary,
     standing::{Facts, Machine},
+};
+use super::{
+    Fleet, Shared,
+    policies::simple_settings::Summary,
+    read, read_within,
     widgets::{Badge, Issue, Moment, label, shown},
 };
 use crate::{

@@ -1,4 +1,10 @@
 //! The storage page: free space, copies, space over time, the savings of deduplication, use by machine, and pruning.
+//!
+//! `space` has the gauge and the rows of the copies. `new_copy` adds a copy, and `sheet` prints the recovery papers.
+
+pub(super) mod new_copy;
+pub(super) mod sheet;
+pub(super) mod space;
 
 use std::cmp::Reverse;
 
@@ -18,12 +24,12 @@ use protocol::{
 };
 use serde::Deserialize;
 
+use self::space::{CopyRow, Gauge};
 use super::{
     Shared,
-    activity::SpaceChart,
-    health::ClusterHealth,
+    charts::SpaceChart,
+    cluster::health::ClusterHealth,
     read,
-    space::{CopyRow, Gauge},
     widgets::{Badge, Issue, Moment, Pager, shown, with_query},
 };
 use crate::{

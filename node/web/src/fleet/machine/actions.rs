@@ -20,26 +20,26 @@ use protocol::{
 };
 use serde::Deserialize;
 
-use super::{
-    Fleet, Shared,
-    policy_preview::{Preview, saved},
-    read,
-    widgets::shown,
-};
 use crate::{
     command::CommandLine,
     error::PageError,
+    fleet::{
+        Fleet, Shared,
+        policies::preview::{Preview, saved},
+        read,
+        widgets::shown,
+    },
     page::{Page, render},
 };
 
 /// The defaults of `nuthatch order`: the lifetime of an order and of a pause, and the percentage that `verify` reads.
-pub(super) const ONE_DAY: Duration = Duration::from_secs(86_400);
+pub(crate) const ONE_DAY: Duration = Duration::from_secs(86_400);
 const VERIFY_PERCENT: u8 = 1;
 
 /// A button on the page.
 #[derive(Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Action {
+pub(crate) enum Action {
     Backup,
     Pause,
     PauseUntil,
@@ -56,7 +56,7 @@ pub(super) enum Action {
 }
 
 #[derive(Deserialize)]
-pub(super) struct ActionForm {
+pub(crate) struct ActionForm {
     action: Action,
     #[serde(default)]
     tag: String,
@@ -76,7 +76,7 @@ pub(super) struct ActionForm {
 
 impl Action {
     /// The command that does the same as this button. Only `Tag` and `Untag` use `tag`.
-    pub(super) fn command(self, page: &Page, client: &str, tag: &str) -> CommandLine {
+    pub(crate) fn command(self, page: &Page, client: &str, tag: &str) -> CommandLine {
         let about = |command: &str| page.operator_command(command).arg(client);
         let order = |command: &str| page.operator_command(command).arg(format!("client:{client}"));
         match self {
@@ -97,7 +97,7 @@ impl Action {
 }
 
 /// The name that selects this client in a command, or its id if the name is ambiguous.
-pub(super) fn command_name(all: &[ClientStatus], client: &ClientStatus) -> String {
+pub(crate) fn command_name(all: &[ClientStatus], client: &ClientStatus) -> String {
     let enrollment = &client.enrollment;
     match clients::among(all, &enrollment.name) {
         Ok(meant) if meant.enrollment.client == enrollment.client => enrollment.name.clone(),
@@ -105,7 +105,7 @@ pub(super) fn command_name(all: &[ClientStatus], client: &ClientStatus) -> Strin
     }
 }
 
-pub(super) async fn act(
+pub(crate) async fn act(
     State(fleet): Shared,
     page: Page,
     Path(wanted): Path<String>,
@@ -153,7 +153,7 @@ async fn order(fleet: &Fleet, client: &ClientStatus, task: Task, ordered: &str) 
 }
 
 /// The first and the last date on which a pause can end.
-pub(super) fn pause_dates(now: UnixMillis) -> (String, String) {
+pub(crate) fn pause_dates(now: UnixMillis) -> (String, String) {
     (human::date(now.plus_secs(ONE_DAY.as_secs())), human::date(now.plus_secs(limits::ORDER_SECS_MAX)))
 }
 

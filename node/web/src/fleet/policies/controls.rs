@@ -2,7 +2,7 @@
 
 use control::policy::Field;
 
-use super::widgets::label;
+use crate::fleet::widgets::label;
 
 /// One radio button of a field that has only a few values.
 pub(super) struct Choice {

@@ -13,11 +13,11 @@ use axum::{
 use node_session::{command, error::CliError, home::sheet::Sheet};
 use serde::Deserialize;
 
-use super::{Fleet, Shared, chosen::Chosen, read};
 use crate::{
     command::CommandLine,
     enroll::steps,
     error::PageError,
+    fleet::{Fleet, Shared, machine::chosen::Chosen, read},
     page::{Page, render},
 };
 
@@ -38,7 +38,7 @@ struct SheetPage {
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Confirmation {
+pub(crate) struct Confirmation {
     answer: String,
 }
 
@@ -75,15 +75,15 @@ impl SheetPage {
 }
 
 /// The command that writes the sheet as a page to print.
-pub(super) fn print_command(page: &Page) -> CommandLine {
+pub(crate) fn print_command(page: &Page) -> CommandLine {
     page.operator_command("sheet").option("--page", "sheet.html")
 }
 
-pub(super) async fn show(State(fleet): Shared, page: Page) -> Result<Response, PageError> {
+pub(crate) async fn show(State(fleet): Shared, page: Page) -> Result<Response, PageError> {
     render(&SheetPage::of_cluster(&fleet, page).await?)
 }
 
-pub(super) async fn confirm(
+pub(crate) async fn confirm(
     State(fleet): Shared,
     page: Page,
     Form(form): Form<Confirmation>,
@@ -106,7 +106,7 @@ async fn own_data_dir(fleet: &Fleet, page: &Page, wanted: &str) -> Result<PathBu
     })
 }
 
-pub(super) async fn show_kit(
+pub(crate) async fn show_kit(
     State(fleet): Shared,
     page: Page,
     Path(wanted): Path<String>,
@@ -115,7 +115,7 @@ pub(super) async fn show_kit(
     render(&SheetPage::of_machine(page, &data_dir).await?)
 }
 
-pub(super) async fn check_kit(
+pub(crate) async fn check_kit(
     State(fleet): Shared,
     page: Page,
     Path(wanted): Path<String>,

@@ -26,16 +26,17 @@ use protocol::{
 };
 
 use super::{
-    Fleet, Shared,
-    policy_controls::{Choice, choices, suggestions},
-    policy_form::{Edit, Inputs, Submitted, merge, message, setting},
-    policy_preview::{Preview, saved},
-    read,
-    widgets::{label, shown, with_query},
+    controls::{Choice, choices, suggestions},
+    form::{Edit, Inputs, Submitted, merge, message, setting},
+    preview::{Preview, saved},
 };
 use crate::{
     command::CommandLine,
     error::PageError,
+    fleet::{
+        Fleet, Shared, read,
+        widgets::{label, shown, with_query},
+    },
     page::{Page, Prose, render},
 };
 
@@ -277,7 +278,7 @@ impl Subject {
     }
 }
 
-pub(super) async fn show(
+pub(crate) async fn show(
     State(fleet): Shared,
     page: Page,
     Query(mut query): Query<Submitted>,
@@ -291,7 +292,7 @@ pub(super) async fn show(
 
 /// Handles the buttons `preview`, `save` and `edit`. After an error, the form keeps what was typed. With the input
 /// `clear`, the change removes a job from the policy.
-pub(super) async fn submit(
+pub(crate) async fn submit(
     State(fleet): Shared,
     page: Page,
     Form(mut form): Form<Submitted>,

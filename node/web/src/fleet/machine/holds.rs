@@ -14,10 +14,11 @@ use axum::{
 use node_admin::client::holds::{self, CONSEQUENCE};
 use serde::Deserialize;
 
-use super::{Fleet, Shared, chosen::Chosen, policy_preview::Expiring, read_within};
+use super::chosen::Chosen;
 use crate::{
     command::CommandLine,
     error::PageError,
+    fleet::{Fleet, Shared, policies::preview::Expiring, read_within},
     page::{Page, Prose, render},
 };
 
@@ -42,7 +43,7 @@ struct ReleasePage {
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(super) struct ReleaseForm {
+pub(crate) struct ReleaseForm {
     /// The newest lease that the preview covered.
     through: String,
     /// The snapshot whose series is released. Without one, all series are.
@@ -50,7 +51,7 @@ pub(super) struct ReleaseForm {
 }
 
 /// The command that previews a release in the series of a snapshot, or else in all series.
-pub(super) fn release_command(page: &Page, machine: &Chosen, snapshot: Option<&str>) -> CommandLine {
+pub(crate) fn release_command(page: &Page, machine: &Chosen, snapshot: Option<&str>) -> CommandLine {
     // As a positional argument, a name with `=` would be read as a policy field.
     let command = page.operator_command("snapshot release-holds").option("--client", &machine.word);
     match snapshot {
@@ -85,7 +86,7 @@ async fn review(
     read_within(REVIEW_TIMEOUT, Box::pin(holds::Preview::fetch(&fleet.session, machine.id, snapshot))).await
 }
 
-pub(super) async fn preview_release(
+pub(crate) async fn preview_release(
     State(fleet): Shared,
     page: Page,
     Path(wanted): Path<String>,
@@ -98,7 +99,7 @@ pub(super) async fn preview_release(
 }
 
 /// Releases the holds that the admin has previewed. If they have changed since, it shows a new preview instead.
-pub(super) async fn release(
+pub(crate) async fn release(
     State(fleet): Shared,
     page: Page,
     Path(wanted): Path<String>,

@@ -35,13 +35,13 @@ use protocol::{record::StorageCredential, replicated::Severity, time::UnixMillis
 use serde::Deserialize;
 use tokio::sync::oneshot;
 
-use super::{
-    Fleet, Shared, read,
-    widgets::{Issue, shown, with_query},
-};
 use crate::{
     command::CommandLine,
     error::PageError,
+    fleet::{
+        Fleet, Shared, read,
+        widgets::{Issue, shown, with_query},
+    },
     page::{Notice, Page, Prose, render},
 };
 
@@ -56,7 +56,7 @@ type Outcome = Result<Vec<String>, PageError>;
 
 /// The copies that are being added.
 #[derive(Default)]
-pub(super) struct CopyJobs {
+pub(crate) struct CopyJobs {
     /// The last outcome for which no browser was waiting any more, with its time.
     late: Mutex<Option<(UnixMillis, Outcome)>>,
 }
@@ -64,7 +64,7 @@ pub(super) struct CopyJobs {
 impl CopyJobs {
     /// The result of adding a copy, if it came after the browser had stopped waiting. A success is shown for
     /// `RESULT_SECS`, and a failure until the next attempt.
-    pub(super) fn late_outcome(&self, now: UnixMillis) -> Option<Issue> {
+    pub(crate) fn late_outcome(&self, now: UnixMillis) -> Option<Issue> {
         let late = self.late.lock().unwrap_or_else(PoisonError::into_inner);
         let (at, outcome) =
             late.as_ref().filter(|(at, outcome)| outcome.is_err() || now < at.plus_secs(RESULT_SECS))?;
@@ -81,7 +81,7 @@ impl CopyJobs {
 /// The fields of the form, as they were typed.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(super) struct CopyForm {
+pub(crate) struct CopyForm {
     /// `command` shows the command instead of adding the copy.
     action: String,
     /// The repository id. Default: the first storage.
@@ -247,7 +247,7 @@ fn start(fleet: Arc<Fleet>, copy: NewCopy, target: Target) -> oneshot::Receiver<
     receiver
 }
 
-pub(super) async fn show(
+pub(crate) async fn show(
     State(fleet): Shared,
     page: Page,
     Query(query): Query<CopyForm>,
@@ -259,7 +259,7 @@ pub(super) async fn show(
     render(&CopyPage::load(&fleet, page, form).await?)
 }
 
-pub(super) async fn submit(
+pub(crate) async fn submit(
     State(fleet): Shared,
     page: Page,
     Form(form): Form<CopyForm>,

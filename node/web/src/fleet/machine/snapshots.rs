@@ -19,15 +19,14 @@ use protocol::{
 };
 use serde::Deserialize;
 
-use super::{
-    Fleet, Shared,
-    chosen::Chosen,
-    read,
-    widgets::{Pager, with_query},
-};
+use super::chosen::Chosen;
 use crate::{
     command::CommandLine,
     error::PageError,
+    fleet::{
+        Fleet, Shared, read,
+        widgets::{Pager, with_query},
+    },
     page::{Notice, Page, Prose, render},
 };
 
@@ -79,7 +78,7 @@ struct Row {
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Listing {
+pub(crate) struct Listing {
     forgotten: bool,
     page: String,
 }
@@ -106,7 +105,7 @@ fn command(page: &Page, machine: &Chosen, verb: &str, ids: &[impl AsRef<str>]) -
     ids.iter().fold(start, |line, id| line.arg(id.as_ref()))
 }
 
-pub(super) async fn show(
+pub(crate) async fn show(
     State(fleet): Shared,
     page: Page,
     Path(wanted): Path<String>,
@@ -147,7 +146,7 @@ fn is_owner(page: &Page) -> bool {
 }
 
 /// Handles the buttons `pin`, `unpin`, `undelete` and `forget`. The form has one input `snapshot` for each tick.
-pub(super) async fn submit(
+pub(crate) async fn submit(
     State(fleet): Shared,
     page: Page,
     Path(wanted): Path<String>,

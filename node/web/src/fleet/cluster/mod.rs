@@ -1,4 +1,9 @@
 //! The pages about the cluster itself: its health, its orchestrators, the alerts and the audit log.
+//!
+//! `health` caches the result of the health checks for all pages, and `alert_targets` has the forms of the Alerts page.
+
+pub(super) mod alert_targets;
+pub(super) mod health;
 
 use std::{cmp::Reverse, sync::Arc, time::Duration};
 
@@ -19,11 +24,11 @@ use protocol::{
     replicated::Severity,
 };
 
+use self::health::{ClusterHealth, issues};
 use super::{
     Fleet, Shared,
-    health::{ClusterHealth, issues},
+    machine::standing::Machine,
     read, read_within,
-    standing::Machine,
     widgets::{Badge, Issue, Moment, Paged, Pager, shown, tone},
 };
 use crate::{

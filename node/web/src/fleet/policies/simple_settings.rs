@@ -9,7 +9,8 @@ use protocol::{
     record::{Layer, Selector},
 };
 
-use super::{policy_form::Submitted, retention_words::retention_words, widgets::shown};
+use super::{form::Submitted, retention_words::retention_words};
+use crate::fleet::widgets::shown;
 
 /// The value and the label of each schedule, and whether it has a time of day.
 const SCHEDULES: [(&str, &str, bool); 6] = [
@@ -39,39 +40,39 @@ const EXCLUDED_SHOWN_MAX: usize = 5;
 
 /// The inputs of the form.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Settings {
+pub(crate) struct Settings {
     /// One folder on each line.
-    pub(super) folders: String,
+    pub(crate) folders: String,
     /// One pattern on each line, without the built-in ones.
-    pub(super) exclude: String,
+    pub(crate) exclude: String,
     /// A value of `SCHEDULES`, or the text of any other schedule.
-    pub(super) when: String,
-    pub(super) time: String,
+    pub(crate) when: String,
+    pub(crate) time: String,
     /// A value of `PLANS`, or the text of any other rules.
-    pub(super) keep: String,
+    pub(crate) keep: String,
 }
 
 /// One entry of a menu or a group of radio buttons.
-pub(super) struct Choice {
-    pub(super) value: String,
-    pub(super) label: String,
-    pub(super) has_time: bool,
+pub(crate) struct Choice {
+    pub(crate) value: String,
+    pub(crate) label: String,
+    pub(crate) has_time: bool,
     /// The snapshots that a retention plan keeps.
-    pub(super) words: String,
+    pub(crate) words: String,
 }
 
 /// The settings of one job, as a machine's page shows them.
-pub(super) struct Summary {
-    pub(super) job: JobName,
-    pub(super) folders: Vec<String>,
-    pub(super) excluded: Vec<String>,
-    pub(super) more_excluded: usize,
-    pub(super) schedule: String,
-    pub(super) keeps: String,
+pub(crate) struct Summary {
+    pub(crate) job: JobName,
+    pub(crate) folders: Vec<String>,
+    pub(crate) excluded: Vec<String>,
+    pub(crate) more_excluded: usize,
+    pub(crate) schedule: String,
+    pub(crate) keeps: String,
 }
 
 impl Summary {
-    pub(super) fn of_jobs(machine: &Layers) -> Vec<Self> {
+    pub(crate) fn of_jobs(machine: &Layers) -> Vec<Self> {
         let mut summaries = Vec::new();
         for job in machine.jobs() {
             let settings = Settings::of(&job.layers.resolve());
@@ -90,7 +91,7 @@ impl Summary {
 }
 
 /// A job's settings as the preview compares them, one on each line.
-pub(super) fn in_words(resolved: &Resolved) -> Vec<String> {
+pub(crate) fn in_words(resolved: &Resolved) -> Vec<String> {
     let settings = Settings::of(resolved);
     let mut words: Vec<String> = lines(&settings.folders).iter().map(|folder| format!("Folder: {folder}")).collect();
     words.extend(lines(&settings.exclude).iter().map(|pattern| format!("Leaves out: {pattern}")));
@@ -100,7 +101,7 @@ pub(super) fn in_words(resolved: &Resolved) -> Vec<String> {
 }
 
 /// The built-in exclude patterns if `is_built_in`, and otherwise those that policies have set.
-pub(super) fn exclusions(resolved: &Resolved, is_built_in: bool) -> Vec<String> {
+pub(crate) fn exclusions(resolved: &Resolved, is_built_in: bool) -> Vec<String> {
     let items = resolved.items("exclude").iter().filter(|item| (item.origin == Origin::Default) == is_built_in);
     items.map(|item| shown_value(&item.text)).collect()
 }
@@ -150,7 +151,7 @@ fn value(resolved: &Resolved, field: &str) -> String {
 
 impl Settings {
     /// The effective settings of a job.
-    pub(super) fn of(resolved: &Resolved) -> Self {
+    pub(crate) fn of(resolved: &Resolved) -> Self {
         let folders: Vec<String> = resolved.texts("sources").iter().map(|source| shown_value(source)).collect();
         let schedule = value(resolved, "schedule");
         let (when, time) = match schedule.split_once(' ') {
@@ -173,14 +174,14 @@ impl Settings {
     }
 
     /// Reads the inputs whose names begin with `prefix`. Returns `None` if the form lacks one.
-    pub(super) fn submitted(form: &Submitted, prefix: &str) -> Option<Self> {
+    pub(crate) fn submitted(form: &Submitted, prefix: &str) -> Option<Self> {
         let get = |name: &str| form.get(&format!("{prefix}{name}")).cloned();
         // The form of release 0.5.0 had no exclusions.
         let exclude = get("exclude").unwrap_or_default();
         Some(Self { folders: get("folders")?, exclude, when: get("when")?, time: get("time")?, keep: get("keep")? })
     }
 
-    pub(super) fn has_folders(&self) -> bool {
+    pub(crate) fn has_folders(&self) -> bool {
         !lines(&self.folders).is_empty()
     }
 
@@ -202,7 +203,7 @@ impl Settings {
     }
 
     /// The schedules that the form offers, which include this one.
-    pub(super) fn schedules(&self) -> Vec<Choice> {
+    pub(crate) fn schedules(&self) -> Vec<Choice> {
         let choice = |value: &str, label: String, has_time| Choice {
             value: value.into(),
             label,
@@ -218,7 +219,7 @@ impl Settings {
     }
 
     /// The retention plans that the form offers, which include this one. `present` is the policy of today.
-    pub(super) fn plans(&self, present: &Resolved) -> Vec<Choice> {
+    pub(crate) fn plans(&self, present: &Resolved) -> Vec<Choice> {
         let choice = |value: &str, label: &str, rules: &Resolved| Choice {
             value: value.into(),
             label: label.into(),
@@ -237,7 +238,7 @@ impl Settings {
     }
 
     /// The arguments of `policy set` for the edits since the form showed `was`. `present` is the job's policy of today.
-    pub(super) fn arguments(&self, was: &Self, present: &Resolved, job: &JobName) -> Result<Vec<String>, String> {
+    pub(crate) fn arguments(&self, was: &Self, present: &Resolved, job: &JobName) -> Result<Vec<String>, String> {
         if !self.has_folders() && was.has_folders() {
             return Err("name at least one folder".into());
         }

@@ -17,15 +17,13 @@ use protocol::{
 };
 
 use super::{
-    Fleet, Shared,
-    chosen::Chosen,
-    policy_form::{Submitted, message},
-    policy_preview::{Preview, saved},
-    read,
+    form::{Submitted, message},
+    preview::{Preview, saved},
     simple_settings::{Choice, Settings, exclusions, in_words},
 };
 use crate::{
     error::PageError,
+    fleet::{Fleet, Shared, machine::chosen::Chosen, read},
     page::{Page, render},
 };
 
@@ -132,7 +130,7 @@ impl SettingsPage {
     }
 }
 
-pub(super) async fn show(
+pub(crate) async fn show(
     State(fleet): Shared,
     page: Page,
     Path(wanted): Path<String>,
@@ -149,7 +147,7 @@ pub(super) async fn show(
 
 /// Handles the buttons `preview`, `save` and `edit`. After an error, the form keeps what was typed. With the input
 /// `clear`, the change removes the job.
-pub(super) async fn submit(
+pub(crate) async fn submit(
     State(fleet): Shared,
     page: Page,
     Path(wanted): Path<String>,

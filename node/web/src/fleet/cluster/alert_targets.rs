@@ -21,10 +21,10 @@ use protocol::{
 use serde::Deserialize;
 use tokio::sync::oneshot;
 
-use super::{Fleet, Shared, read, widgets::shown};
 use crate::{
     command::CommandLine,
     error::PageError,
+    fleet::{Fleet, Shared, read, widgets::shown},
     page::{Notice, Page, Prose, render},
 };
 
@@ -34,7 +34,7 @@ const GOSSIP_PAUSE: Duration = Duration::from_secs(3);
 /// The fields of the form, as they were typed.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(super) struct TargetForm {
+pub(crate) struct TargetForm {
     /// `command` shows the command instead of adding the target.
     action: String,
     name: String,
@@ -53,7 +53,7 @@ pub(super) struct TargetForm {
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Named {
+pub(crate) struct Named {
     name: String,
 }
 
@@ -132,13 +132,13 @@ impl TargetForm {
     }
 }
 
-pub(super) async fn show(page: Page) -> Result<Response, PageError> {
+pub(crate) async fn show(page: Page) -> Result<Response, PageError> {
     page.unlock_for_household()?;
     let form = TargetForm { name: "admin".into(), service: "ntfy".into(), ..TargetForm::default() };
     render(&TargetPage::new(page, form))
 }
 
-pub(super) async fn submit(
+pub(crate) async fn submit(
     State(fleet): Shared,
     page: Page,
     Form(form): Form<TargetForm>,
@@ -222,7 +222,7 @@ fn notes(tested: &Tested) -> Result<Vec<Prose>, PageError> {
     Ok(failed.chain(tested.warning()).map(|note| Prose::new(&note)).collect())
 }
 
-pub(super) async fn test(State(fleet): Shared, page: Page, Form(form): Form<Named>) -> Result<Response, PageError> {
+pub(crate) async fn test(State(fleet): Shared, page: Page, Form(form): Form<Named>) -> Result<Response, PageError> {
     let command = page.operator_command("alert test").arg(&form.name);
     fleet.require_admin_for("test alert targets", &command).await?;
     let notes = notes(&Box::pin(Tested::send(&fleet.session, &form.name)).await?)?;
@@ -230,7 +230,7 @@ pub(super) async fn test(State(fleet): Shared, page: Page, Form(form): Form<Name
     Ok(page.redirect("/alerts", Notice { notes, ..Notice::new(text, command) }))
 }
 
-pub(super) async fn remove(State(fleet): Shared, page: Page, Form(form): Form<Named>) -> Result<Response, PageError> {
+pub(crate) async fn remove(State(fleet): Shared, page: Page, Form(form): Form<Named>) -> Result<Response, PageError> {
     let command = page.operator_command("alert remove").arg(&form.name);
     fleet.require_admin_for("remove alert targets", &command).await?;
     Box::pin(remove_target(&fleet.session, &form.name)).await?;

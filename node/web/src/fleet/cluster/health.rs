@@ -16,7 +16,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use super::{Fleet, cluster, widgets::Issue};
+use crate::fleet::{Fleet, read, widgets::Issue};
 
 /// The checks send requests to every storage, so all pages share a result for this long.
 const REUSE_FOR: Duration = Duration::from_secs(5);
@@ -27,35 +27,35 @@ const AGE_MAX: Duration = Duration::from_secs(60);
 
 /// The result of one check.
 #[derive(Default)]
-pub(super) struct ClusterHealth {
-    pub(super) cluster_issues: ClusterIssues,
-    pub(super) storages: Vec<StorageHealth>,
+pub(crate) struct ClusterHealth {
+    pub(crate) cluster_issues: ClusterIssues,
+    pub(crate) storages: Vec<StorageHealth>,
     /// `None` if no orchestrator has said.
-    pub(super) has_alert_target: Option<bool>,
+    pub(crate) has_alert_target: Option<bool>,
     /// Whether this directory has the root key, and no current sheet is confirmed.
-    pub(super) lacks_sheet: bool,
+    pub(crate) lacks_sheet: bool,
 }
 
 #[derive(Default)]
-pub(super) struct HealthCache {
+pub(crate) struct HealthCache {
     latest: watch::Sender<Option<(Instant, Arc<ClusterHealth>)>>,
     checking: Arc<Mutex<()>>,
 }
 
 /// The problems and warnings, the most severe first, without those that only follow from another.
-pub(super) fn issues(cluster_issues: &ClusterIssues) -> Vec<Issue> {
+pub(crate) fn issues(cluster_issues: &ClusterIssues) -> Vec<Issue> {
     let serious = cluster_issues.problems().chain(cluster_issues.warnings());
     serious.filter(|issue| !cluster_issues.is_consequence(issue)).map(Issue::of).collect()
 }
 
 impl ClusterHealth {
     /// Runs the health checks. A failure to run them becomes a critical issue, unless the key lacks the permission.
-    pub(super) async fn check(fleet: &Fleet) -> Self {
-        match cluster::check(fleet).await {
+    pub(crate) async fn check(fleet: &Fleet) -> Self {
+        match super::check(fleet).await {
             Ok((Survey { roster, issues: cluster_issues, .. }, _)) => {
                 let statuses = roster.nodes.iter().filter_map(|(_, status)| status.as_ref().ok());
                 let has_alert_target = statuses.filter_map(NodeStatus::has_alert_target).max();
-                let lacks_sheet = super::read(Sheet::is_missing(&fleet.session)).await.unwrap_or(false);
+                let lacks_sheet = read(Sheet::is_missing(&fleet.session)).await.unwrap_or(false);
                 Self { cluster_issues, storages: status::storages(&roster), has_alert_target, lacks_sheet }
             }
             // An owner sees only one machine, whose own issues include those of its storage.
@@ -78,13 +78,13 @@ impl HealthCache {
 
 impl Fleet {
     /// Makes the next page check again, after a change that the last result does not show.
-    pub(super) fn forget_health(&self) {
+    pub(crate) fn forget_health(&self) {
         self.health.latest.send_replace(None);
     }
 
     /// The cluster's health. Unless the cached result is fresh, this starts a check in the background and waits briefly
     /// for it. Returns `None` if no result is younger than `AGE_MAX`.
-    pub(super) async fn health(self: &Arc<Self>) -> Option<Arc<ClusterHealth>> {
+    pub(crate) async fn health(self: &Arc<Self>) -> Option<Arc<ClusterHealth>> {
         let mut results = self.health.latest.subscribe();
         if let Some(fresh) = self.health.younger_than(REUSE_FOR) {
             return Some(fresh);

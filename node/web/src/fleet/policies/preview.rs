@@ -16,13 +16,10 @@ use protocol::{
     wire::SnapshotReview,
 };
 
-use super::{
-    policies::Diff,
-    policy_form::Submitted,
-    widgets::{Issue, shown, tone},
-};
+use super::{Diff, form::Submitted};
 use crate::{
     command::CommandLine,
+    fleet::widgets::{Issue, shown, tone},
     page::{Notice, Page, Prose},
 };
 
@@ -32,7 +29,7 @@ const SNAPSHOTS_MAX: usize = 100;
 
 #[derive(Template)]
 #[template(path = "fleet/preview.html")]
-pub(super) struct Preview {
+pub(crate) struct Preview {
     page: Page,
     title: String,
     /// The machine whose tags change, unless the change comes from the editor.
@@ -72,7 +69,7 @@ impl Effects {
 }
 
 /// Ends a change that was saved: redirects to `path`, and shows its consequences there.
-pub(super) fn saved(page: &Page, path: &str, text: String, outcome: &Outcome, command: CommandLine) -> Response {
+pub(crate) fn saved(page: &Page, path: &str, text: String, outcome: &Outcome, command: CommandLine) -> Response {
     let mut effects = Effects::new(&outcome.consequences);
     if let Some(expiring) = &outcome.consequences.expiring
         && (expiring.at_most() > 0 || expiring.unchecked > 0)
@@ -92,11 +89,11 @@ struct Retention {
 }
 
 /// The snapshots that one machine would lose.
-pub(super) struct Expiring {
+pub(crate) struct Expiring {
     name: String,
-    pub(super) summary: String,
+    pub(crate) summary: String,
     /// The id and the time of each.
-    pub(super) snapshots: Vec<(String, String)>,
+    pub(crate) snapshots: Vec<(String, String)>,
 }
 
 impl Retention {
@@ -117,7 +114,7 @@ impl Retention {
 }
 
 impl Expiring {
-    pub(super) fn new(name: &str, review: &SnapshotReview) -> Self {
+    pub(crate) fn new(name: &str, review: &SnapshotReview) -> Self {
         let all = || review.snapshots.items.iter();
         let expiring: Vec<_> = all().filter(|it| RetentionState::of(it) == RetentionState::Expire).collect();
         let kept = all().filter(|it| RetentionState::of(it) == RetentionState::Keep).count() as u64;
@@ -136,7 +133,7 @@ impl Expiring {
 }
 
 impl Preview {
-    pub(super) fn new(
+    pub(crate) fn new(
         page: Page,
         who: &str,
         form: &Submitted,
@@ -178,12 +175,12 @@ impl Preview {
 
     /// Shows `change` instead of the policy's own syntax, and makes the buttons submit to `form_path`, which lacks the
     /// site's prefix.
-    pub(super) fn of_simple_form(self, form_path: String, change: Difference) -> Self {
+    pub(crate) fn of_simple_form(self, form_path: String, change: Difference) -> Self {
         Self { form_path, diff: Diff::new(vec![change]), ..self }
     }
 
     /// The preview of a change to a machine's tags. Its button submits `inputs` to the machine's page.
-    pub(super) fn of_tag(
+    pub(crate) fn of_tag(
         page: Page,
         machine: &Enrollment,
         inputs: Vec<(String, String)>,

@@ -1,4 +1,8 @@
 //! The fleet page: a headline, and a table of machines that the server searches, filters, sorts and pages.
+//!
+//! `missing` lists the safeguards that the cluster still lacks.
+
+mod missing;
 
 use std::{cmp::Reverse, collections::BTreeSet, sync::Arc};
 
@@ -12,14 +16,16 @@ use node_host::human;
 use protocol::{replicated::IssueKind, time::UnixMillis, wire::ClientStatus};
 use serde::Deserialize;
 
+use self::missing::{self, Missing};
 use super::{
     Shared,
-    health::{self, ClusterHealth},
-    machine::refresh_secs,
-    missing::{self, Missing},
+    cluster::health::{self, ClusterHealth},
+    machine::{
+        refresh_secs,
+        standing::{Facts, Machine, headline},
+    },
     read,
-    space::StorageCards,
-    standing::{Facts, Machine, headline},
+    storage::space::StorageCards,
     widgets::{Issue, Pager, shown, with_query},
 };
 use crate::{

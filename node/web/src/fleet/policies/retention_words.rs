@@ -3,7 +3,7 @@
 use control::policy::Values;
 use node_host::human;
 
-use super::widgets::label;
+use crate::fleet::widgets::label;
 
 const FOREVER: &str = "Every snapshot, forever";
 

@@ -20,13 +20,17 @@ use protocol::{
 use serde::Deserialize;
 
 use super::{
-    Fleet, Shared,
-    machine_actions::{ONE_DAY, command_name},
-    read,
+    actions::{ONE_DAY, command_name},
     run_chart::{Measure, RunChart},
-    widgets::{Badge, Moment, label, shown},
 };
-use crate::{error::PageError, page::Page};
+use crate::{
+    error::PageError,
+    fleet::{
+        Fleet, Shared, read,
+        widgets::{Badge, Moment, label, shown},
+    },
+    page::Page,
+};
 
 /// The newest runs that the table shows. The others are folded, except for a few failures.
 const ROWS_SHOWN: usize = 5;
@@ -38,7 +42,7 @@ const CHARTED_JOBS_MAX: usize = 4;
 /// The section of a machine's page.
 #[derive(Template)]
 #[template(path = "fleet/runs.html")]
-pub(super) struct Runs {
+pub(crate) struct Runs {
     /// The address to which the button posts, unless the visitor may give no order.
     errors_href: Option<String>,
     shows_jobs: bool,
@@ -86,7 +90,7 @@ impl RunRow {
 
 impl Runs {
     /// Returns `None` if there are no runs, or they cannot be listed: the page is useful without them.
-    pub(super) async fn fetch(fleet: &Fleet, page: &Page, client: &ClientStatus) -> Option<Self> {
+    pub(crate) async fn fetch(fleet: &Fleet, page: &Page, client: &ClientStatus) -> Option<Self> {
         let id = client.enrollment.client;
         let (runs, has_failures) = read(fleet.session.operator.runs(id)).await.ok()?;
         let names = JobNames::of_client(client);
@@ -132,12 +136,12 @@ impl Runs {
 }
 
 #[derive(Deserialize)]
-pub(super) struct ErrorsForm {
+pub(crate) struct ErrorsForm {
     run: u64,
 }
 
 /// Orders the machine to send the error messages of a run. The page shows them with the order's result.
-pub(super) async fn ask_for_errors(
+pub(crate) async fn ask_for_errors(
     State(fleet): Shared,
     page: Page,
     Path(wanted): Path<String>,

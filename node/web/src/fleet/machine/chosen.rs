@@ -11,30 +11,31 @@ use protocol::{
     wire::ClientStatus,
 };
 
-use super::{
-    Fleet,
-    machine_actions::command_name,
-    read,
-    widgets::{shown, with_query},
+use super::actions::command_name;
+use crate::{
+    error::PageError,
+    fleet::{
+        Fleet, read,
+        widgets::{shown, with_query},
+    },
 };
-use crate::error::PageError;
 
 /// A machine, with its names for pages and for commands.
-pub(super) struct Chosen {
-    pub(super) client: ClientStatus,
-    pub(super) id: ClientId,
-    pub(super) name: String,
+pub(crate) struct Chosen {
+    pub(crate) client: ClientStatus,
+    pub(crate) id: ClientId,
+    pub(crate) name: String,
     /// The argument that selects it in a command.
-    pub(super) word: String,
+    pub(crate) word: String,
 }
 
 impl Chosen {
-    pub(super) async fn find(fleet: &Fleet, wanted: &str) -> Result<Self, PageError> {
+    pub(crate) async fn find(fleet: &Fleet, wanted: &str) -> Result<Self, PageError> {
         Self::among(&read(fleet.session.operator.clients()).await?, wanted)
     }
 
     /// Selects the machine that `wanted` names from a list of all clients.
-    pub(super) fn among(all: &[ClientStatus], wanted: &str) -> Result<Self, PageError> {
+    pub(crate) fn among(all: &[ClientStatus], wanted: &str) -> Result<Self, PageError> {
         let client = clients::among(all, wanted)?;
         let enrollment = &client.enrollment;
         let word = command_name(all, client);
@@ -42,7 +43,7 @@ impl Chosen {
     }
 
     /// Whether a household's service runs on this machine, which the agent beside it tells by its newest snapshot.
-    pub(super) async fn is_households_server(&self, fleet: &Fleet) -> bool {
+    pub(crate) async fn is_households_server(&self, fleet: &Fleet) -> bool {
         if !fleet.is_household {
             return false;
         }
@@ -53,18 +54,18 @@ impl Chosen {
     }
 
     /// Whether the machine has accepted its domain's recovery key, so that the fifteen words can replace it.
-    pub(super) fn has_recovery_key(&self) -> bool {
+    pub(crate) fn has_recovery_key(&self) -> bool {
         let has_accepted = self.client.custody().is_some_and(|custody| custody.escrow.is_some());
         has_accepted && self.client.health().as_ref().is_some_and(control::escrow::has_recovery_key)
     }
 
     /// The path of the machine's page with `below` appended, without the site's prefix.
-    pub(super) fn path(&self, below: &str) -> String {
+    pub(crate) fn path(&self, below: &str) -> String {
         format!("/fleet/{}{below}", self.id)
     }
 
     /// The path of the full editor for its policy, after the prefix.
-    pub(super) fn editor_path(&self) -> String {
+    pub(crate) fn editor_path(&self) -> String {
         with_query("/policies/edit", &[("who", &format!("client:{}", self.word))])
     }
 }

@@ -1,4 +1,15 @@
 //! The list of policies, and their history.
+//!
+//! Two pages change a policy, and both lead to `preview`. `editor` offers every field, with the help of `form` and
+//! `controls`. `simple_form` offers the few choices of `simple_settings` for one machine.
+
+mod controls;
+pub(super) mod editor;
+mod form;
+pub(super) mod preview;
+mod retention_words;
+pub(super) mod simple_form;
+pub(super) mod simple_settings;
 
 use std::collections::BTreeMap;
 

@@ -7,15 +7,17 @@ use protocol::{
     wire::{ClientStatus, StorageHealth},
 };
 
-use super::{
-    health::ClusterHealth,
-    machine_actions::{Action, command_name},
-    sheet,
-    standing::Machine,
-    widgets::{shown, with_query},
-};
 use crate::{
     command::CommandLine,
+    fleet::{
+        cluster::health::ClusterHealth,
+        machine::{
+            actions::{Action, command_name},
+            standing::Machine,
+        },
+        storage::sheet,
+        widgets::{shown, with_query},
+    },
     page::{Page, Prose},
 };
 
