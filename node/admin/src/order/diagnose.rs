@@ -10,7 +10,7 @@ use node_session::{
 };
 use protocol::{replicated::RunKey, wire::ClientStatus};
 
-use super::{OrderArgs, await_results};
+use super::{args::OrderArgs, await_results};
 
 /// Finds the run with this number. Fails if it was made by a version that keeps only the messages of its last run.
 #[env::boxed]

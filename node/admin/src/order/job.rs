@@ -11,7 +11,7 @@ use node_session::{
 };
 use protocol::{job::JobName, wire::ClientStatus};
 
-use super::{OrderArgs, await_results};
+use super::{args::OrderArgs, await_results};
 
 /// Gives the order, unless no selected machine has the job, or one would misread the order.
 pub(super) async fn give(

@@ -25,7 +25,7 @@ use protocol::{
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::{Timing, await_results};
+use super::{args::Timing, await_results};
 
 /// The digits of a whole snapshot id.
 const ID_DIGITS: usize = 64;
@@ -82,13 +82,13 @@ pub(super) fn advice(status: &OrderStatus) -> Option<String> {
 }
 
 /// The source, the destination and the next step of an order to restore, one on each line. Empty for other orders.
-pub fn describe(order: &Order, status: &OrderStatus) -> Vec<String> {
+pub fn describe_restore(order: &Order, status: &OrderStatus) -> Vec<String> {
     let Some(report) = Report::of(order) else { return Vec::new() };
     report.text(status).trim().lines().map(str::to_owned).chain(advice(status)).collect()
 }
 
 pub(super) async fn run(args: &Args, output: Output) -> Result<Exit, CliError> {
-    let source = parse(&args.source)?;
+    let source = parse_restore_source(&args.source)?;
     // The other orders take `client:NAME`.
     let name = args.client.strip_prefix("client:").unwrap_or(&args.client);
     OperatorSession::with(&args.home, async |session| {
@@ -116,7 +116,7 @@ fn warn_of_holds(client: &ClientStatus, output: Output) {
 }
 
 /// Parses `[SNAPSHOT:]PATH`. A colon after a leading slash or a drive letter belongs to the path.
-pub fn parse(text: &std::ffi::OsStr) -> Result<RestoreSource, CliError> {
+pub fn parse_restore_source(text: &std::ffi::OsStr) -> Result<RestoreSource, CliError> {
     let whole = from_typed(text);
     let address = if whole.is_absolute() {
         SnapshotAddress { snapshot: SnapshotRef::Latest, path: Some(whole) }
@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     fn parsed(text: &str) -> Option<String> {
-        let source = parse(text.as_ref()).ok()?;
+        let source = parse_restore_source(text.as_ref()).ok()?;
         Some(format!("{} {}", source.snapshot, String::from_utf8_lossy(&source.path.0)))
     }
 

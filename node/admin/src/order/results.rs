@@ -1,0 +1,224 @@
+//! Prints orders with the answers of their clients, as text and as JSON: `order list`, `order show`, and the end of
+//! every command that gives an order.
+
+use control::run_outcome::RunOutcome;
+use node_host::{human, text};
+use node_session::{
+    command,
+    error::{CliError, Exit},
+    lookup::{choose, selectors::Names},
+    render::cause::CauseText,
+    session::OperatorSession,
+    terminal::output::Output,
+};
+use protocol::{
+    record::{Order, Task},
+    replicated::OrderAnswer,
+    wire::OrderStatus,
+};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::{
+    args::ShowArgs,
+    restore,
+    surroundings::{Authors, Machines},
+    wording::{answer_text, backup_outcome, share_read, task_name},
+};
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct ListReport {
+    orders: Vec<OrderReport>,
+}
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct ResultReport {
+    /// False if the order failed on any client.
+    ok: bool,
+    #[serde(flatten)]
+    order: OrderReport,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct OrderReport {
+    order: String,
+    task: &'static str,
+    /// The admin or person who gave it.
+    by: String,
+    given_ms: u64,
+    expires_ms: u64,
+    done: u64,
+    failed: u64,
+    waiting: u64,
+    /// Those of the waiting clients that have started.
+    running: u64,
+    clients: Vec<ClientReport>,
+    /// The source and destination, for an order to restore.
+    restore: Option<restore::Report>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct ClientReport {
+    name: String,
+    client: String,
+    state: &'static str,
+    /// Whether a waiting client has started.
+    running: bool,
+    /// The outcome of an order to back up.
+    outcome: Option<&'static str>,
+    why: Option<CauseText>,
+    files: Option<u64>,
+    problems: Option<u64>,
+    /// The share of the data that an order to verify has read, such as `1.25%`.
+    read: Option<String>,
+    details: Option<String>,
+}
+
+impl OrderReport {
+    fn new(
+        session: &OperatorSession,
+        order: &Order,
+        status: &OrderStatus,
+        authors: &Authors,
+        machines: &Machines,
+    ) -> Self {
+        let running = machines.running(order, status);
+        let clients = status.clients.iter().map(|(client, name, answer)| {
+            let answer = answer.as_ref();
+            let run = answer.map(|answer| answer.run);
+            ClientReport {
+                name: name.clone(),
+                client: client.to_string(),
+                state: state(answer),
+                running: running.contains(client),
+                outcome: backup_outcome(order.task, answer).map(RunOutcome::name),
+                why: run.and_then(|run| run.failed).map(CauseText),
+                files: run.map(|run| run.files),
+                problems: run.map(|run| run.problems),
+                read: answer.and_then(|answer| share_read(order.task, answer)).map(|share| share.to_string()),
+                details: answer.and_then(|answer| session.operator.details(answer.details.as_ref()?)),
+            }
+        });
+        Self {
+            order: order.id.to_string(),
+            task: task_name(order.task),
+            by: authors.name(status),
+            given_ms: order.given.0,
+            expires_ms: order.expires.0,
+            done: status.done,
+            failed: status.failed,
+            waiting: status.waiting,
+            running: status.waiting.min(running.len() as u64),
+            clients: clients.collect(),
+            restore: restore::Report::of(order),
+        }
+    }
+}
+
+pub(super) async fn show(session: &OperatorSession, args: &ShowArgs, output: Output) -> Result<Exit, CliError> {
+    let all = session.operator.orders(None).await?;
+    let (order, status) =
+        // Orders have no names, so a line break stands in for one and only the id is matched.
+        choose::choose(&all, &args.order, "order", "nuthatch order list", |_| "\n", |(order, _)| order.id.to_string())?;
+    Ok(print_results(session, order, status, output).await)
+}
+
+pub(super) async fn list(session: &OperatorSession, output: Output) -> Result<Exit, CliError> {
+    let all = session.operator.orders(None).await?;
+    let names = Names::new(session);
+    let statuses: Vec<&OrderStatus> = all.iter().map(|(_, status)| status).collect();
+    let authors = Authors::of(session, &statuses).await;
+    let machines = Machines::fetch(session, all.iter().any(|(_, status)| status.waiting > 0)).await;
+    let report = |(order, status): &(Order, OrderStatus)| OrderReport::new(session, order, status, &authors, &machines);
+    let orders: Vec<OrderReport> = all.iter().map(report).collect();
+
+    let header = ["ORDER", "ISSUED", "BY", "TASK", "CLIENTS", "DONE", "FAILED", "RUNNING", "WAITING"];
+    let mut rows = vec![header.map(String::from).to_vec()];
+    for ((order, _), report) in all.iter().zip(&orders) {
+        let mut row = vec![
+            order.id.short(),
+            human::time(order.given),
+            text::safe(&report.by).into(),
+            report.task.into(),
+            text::safe(&names.show(&order.to).await).into(),
+        ];
+        row.extend([report.done, report.failed, report.running, report.waiting - report.running].map(human::count));
+        rows.push(row);
+    }
+    output.result(ListReport { orders }, || {
+        if all.is_empty() { "There are no recent orders.".into() } else { human::columns(&rows, &[5, 6, 7, 8]) }
+    });
+    Ok(Exit::Success)
+}
+
+fn state(answer: Option<&OrderAnswer>) -> &'static str {
+    answer.map_or("waiting", |answer| if answer.run.failed.is_some() { "failed" } else { "done" })
+}
+
+/// Prints the results of one order, and returns the exit code.
+pub(super) async fn print_results(
+    session: &OperatorSession,
+    order: &Order,
+    status: &OrderStatus,
+    output: Output,
+) -> Exit {
+    let id = order.id.short();
+    let authors = Authors::of(session, &[status]).await;
+    let machines = Machines::fetch(session, status.waiting > 0).await;
+    let report =
+        ResultReport { ok: status.failed == 0, order: OrderReport::new(session, order, status, &authors, &machines) };
+    let unstarted = status.waiting - report.order.running;
+    output.result_with_advice(&report, || results_text(&report.order, order, status, &machines));
+
+    if order.task == Task::Restore
+        && let Some(advice) = restore::advice(status)
+    {
+        output.note(&advice);
+    }
+    if unstarted > 0 && session.env().clock.now() < order.expires {
+        let expires = if output.is_json() { order.expires.to_string() } else { human::time(order.expires) };
+        output.note(&format!(
+            "Clients that are busy or offline can start this order until {expires}. To see their results, run: {}",
+            command!("nuthatch order show {}", id).line()
+        ));
+    } else if report.order.running > 0 {
+        output.note(&format!(
+            "The order is still running. To see its result, run: {}",
+            command!("nuthatch order show {}", id).line()
+        ));
+    }
+    if !report.ok {
+        return Exit::Failed;
+    }
+    let outcomes = status.clients.iter().filter_map(|(.., answer)| backup_outcome(order.task, answer.as_ref()));
+    outcomes.map(Exit::from).find(|exit| *exit != Exit::Success).unwrap_or(Exit::Success)
+}
+
+fn results_text(report: &OrderReport, order: &Order, status: &OrderStatus, machines: &Machines) -> String {
+    let OrderReport { task, by, done, failed, .. } = report;
+    let running = if report.running > 0 { format!(" {} running,", report.running) } else { String::new() };
+    let unstarted = status.waiting - report.running;
+    let counts = format!("{done} done, {failed} failed,{running} {unstarted} waiting");
+    let mut results = format!("Order {} ({task}) by {}: {counts}.\n", order.id.short(), text::safe(by));
+
+    let activities = machines.activities();
+    let mut rows = Vec::new();
+    for ((id, name, answer), client) in status.clients.iter().zip(&report.clients) {
+        let state = if client.running { "running" } else { client.state };
+        let outcome = match answer {
+            Some(answer) => answer_text(order.task, answer),
+            None => activities.get(id).cloned().unwrap_or_default(),
+        };
+        rows.push(vec![text::safe(name).into(), state.into(), outcome]);
+    }
+    results += &human::columns(&rows, &[]);
+
+    let details = report.clients.iter().filter_map(|client| client.details.as_deref());
+    for line in details.flat_map(str::lines) {
+        results += &format!("\n{}", text::safe(line));
+    }
+    if let Some(restore) = &report.restore {
+        results += &restore.text(status);
+    }
+    results
+}
