@@ -3,8 +3,6 @@
 pub mod admin;
 pub mod alert;
 pub mod audit;
-mod audit_grants;
-mod audit_wording;
 pub mod client;
 pub mod cluster;
 pub mod domain;

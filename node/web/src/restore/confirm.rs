@@ -17,9 +17,9 @@ use super::{
     Frame, Item, Shared, State,
     address::Address,
     display::{self, Row},
-    jobs,
     picks::Picks,
     plan::Plan,
+    runs,
 };
 use crate::{
     command::CommandLine,
@@ -207,7 +207,7 @@ async fn dry_run(state: &State, plan: &Plan) -> Result<Changes, PageError> {
     let skipped = outcome.skipped_data_dirs.iter();
     let skipped = skipped.map(|path| format!("{}: the data directory in use is never overwritten", safe_path(path)));
     Ok(Changes {
-        warnings: skipped.chain(jobs::problems(&outcome.problems)).collect(),
+        warnings: skipped.chain(runs::problems(&outcome.problems)).collect(),
         has_withheld: outcome.has_withheld,
         ..changes
     })

@@ -1,7 +1,7 @@
 //! The Restore pages, which search, browse, download and restore one machine's snapshots.
 //!
 //! `folder` and `search` lead to a path, and `file` to one of its versions. `download` sends content to the browser.
-//! `confirm` previews a restore on this machine, and `jobs` runs it. All links name a snapshot and a path in the way
+//! `confirm` previews a restore on this machine, and `runs` carries it out. All links name a snapshot and a path in the way
 //! that `address` defines, and `picks` adds the entries that are ticked there. `changes` compares two snapshots. `sizes`
 //! and `additions` show what makes a backup large.
 
@@ -13,10 +13,10 @@ mod display;
 mod download;
 mod file;
 mod folder;
-mod jobs;
 mod picks;
 mod plan;
 mod preview;
+mod runs;
 mod search;
 mod sizes;
 
@@ -51,8 +51,8 @@ use repo::{ChunkCache, Kind, Sizes, View};
 use self::{
     address::Address,
     display::{Notice, Row},
-    jobs::Jobs,
     picks::Picks,
+    runs::Jobs,
 };
 use super::{
     error::PageError,
@@ -103,7 +103,7 @@ impl Item {
         Row { name: format!("{} of {}", human::counted(self.picked.len() as u64, "item"), row.name), ..row }
     }
 
-    /// Finds what other jobs hold of the entry, or of its ticked part.
+    /// Finds what other jobs have of the entry, or of its ticked part.
     async fn parts(&self, catalog: &Catalog) -> Result<Parts, PageError> {
         let mut folders: Vec<PathBuf> = self.picked.iter().map(|(path, _)| path.clone()).collect();
         if folders.is_empty() {
@@ -138,10 +138,10 @@ struct Frame {
 pub(super) fn router(state: Arc<State>) -> Router {
     reading_routes()
         .route("/restore/confirm", get(confirm::show))
-        .route("/restore/jobs", post(jobs::start))
-        .route("/restore/jobs/{number}", get(jobs::show))
-        .route("/restore/jobs/{number}/events", get(jobs::events))
-        .route("/restore/jobs/{number}/cancel", post(jobs::cancel))
+        .route("/restore/jobs", post(runs::start))
+        .route("/restore/jobs/{number}", get(runs::show))
+        .route("/restore/jobs/{number}/events", get(runs::events))
+        .route("/restore/jobs/{number}/cancel", post(runs::cancel))
         .with_state(state)
 }
 

@@ -12,7 +12,7 @@ use protocol::{
     replicated::audit::{Act, AuditEntry},
 };
 
-use super::audit_grants::{escrow_change, keyset_change, whole_keyset};
+use super::grants::{escrow_change, keyset_change, whole_keyset};
 
 /// The words for one entry.
 #[derive(Debug, Clone)]

@@ -1,5 +1,8 @@
 //! The `audit` command: the audit log of the cluster.
 
+mod grants;
+mod wording;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Range,
@@ -25,11 +28,11 @@ use protocol::{
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::{
-    audit_grants::granting_revisions,
-    audit_wording::{History, Wording, order_details},
-    person,
+use self::{
+    grants::granting_revisions,
+    wording::{History, Wording, order_details},
 };
+use super::person;
 
 /// Show who changed what in the cluster, and when.
 ///

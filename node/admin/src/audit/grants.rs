@@ -11,7 +11,7 @@ use protocol::{
     replicated::audit::AccessChange,
 };
 
-use super::audit_wording::{History, Wording, selected};
+use super::wording::{History, Wording, selected};
 
 /// The policies that one request names, so that it stays far below the size of a frame.
 const SUBJECTS_PER_CALL: usize = 1024;

@@ -99,11 +99,11 @@ struct Status {
 }
 
 #[derive(Template)]
-#[template(path = "restore/job.html")]
+#[template(path = "restore/run.html")]
 struct JobPage<'a> {
     page: Page,
     frame: Frame,
-    job: &'a Job,
+    run: &'a Job,
     destination: String,
     status: Status,
     report: Option<&'a Report>,
@@ -116,23 +116,23 @@ impl Jobs {
 
     /// The number of the restore that is running.
     pub(super) fn running(&self) -> Option<u64> {
-        self.recent().back().filter(|job| !job.ended.is_cancelled()).map(|job| job.number)
+        self.recent().back().filter(|run| !run.ended.is_cancelled()).map(|run| run.number)
     }
 
     fn get(&self, number: u64) -> Result<Arc<Job>, PageError> {
-        let job = self.recent().iter().find(|job| job.number == number).cloned();
-        job.ok_or_else(|| PageError::not_found("there is no record of this restore"))
+        let run = self.recent().iter().find(|run| run.number == number).cloned();
+        run.ok_or_else(|| PageError::not_found("there is no record of this restore"))
     }
 
     /// Registers a new restore, without starting it. Fails while another one is running.
     fn add(&self, item: &Item, plan: &Plan, notices: Vec<Notice>) -> Result<Arc<Job>, PageError> {
         let mut recent = self.recent();
-        if recent.back().is_some_and(|job| !job.ended.is_cancelled()) {
+        if recent.back().is_some_and(|run| !run.ended.is_cancelled()) {
             return Err(PageError::new(StatusCode::CONFLICT, "Another restore is running", "Nothing was started.")
                 .hint("Wait for the other restore to finish, or cancel it on the Restore page."));
         }
-        let job = Arc::new(Job {
-            number: recent.back().map_or(1, |job| job.number + 1),
+        let run = Arc::new(Job {
+            number: recent.back().map_or(1, |run| run.number + 1),
             row: item.row(),
             notices,
             destination: plan.destination.clone(),
@@ -147,17 +147,17 @@ impl Jobs {
         if recent.len() == JOBS_KEPT_MAX {
             recent.pop_front();
         }
-        recent.push_back(job.clone());
-        Ok(job)
+        recent.push_back(run.clone());
+        Ok(run)
     }
 
     /// Cancels a running restore, and says so in the terminal, because its page can no longer tell.
     pub(super) async fn stop(&self) {
-        let running = self.recent().back().filter(|job| !job.ended.is_cancelled()).cloned();
-        if let Some(job) = running {
-            job.cancel.cancel();
-            tracing::warn!("the restore to {} was stopped before it had finished", safe_path(&job.destination));
-            let _ = tokio::time::timeout(STOP_TIMEOUT, job.ended.cancelled()).await;
+        let running = self.recent().back().filter(|run| !run.ended.is_cancelled()).cloned();
+        if let Some(run) = running {
+            run.cancel.cancel();
+            tracing::warn!("the restore to {} was stopped before it had finished", safe_path(&run.destination));
+            let _ = tokio::time::timeout(STOP_TIMEOUT, run.ended.cancelled()).await;
         }
         self.tasks.abort_all();
     }
@@ -196,38 +196,38 @@ pub(super) async fn start(
         return Ok(preview);
     }
     let frame = state.frame_of(&item.snapshot.id, Some(&item.path)).await?;
-    let job = state.jobs.add(&item, &plan, [frame.notices, plan.notices.clone()].concat())?;
-    let location = format!("{}/restore/jobs/{}", page.base, job.number);
-    state.jobs.tasks.spawn(run(state.0.clone(), plan, job));
+    let run = state.jobs.add(&item, &plan, [frame.notices, plan.notices.clone()].concat())?;
+    let location = format!("{}/restore/jobs/{}", page.base, run.number);
+    state.jobs.tasks.spawn(carry_out(state.0.clone(), plan, run));
     Ok(Redirect::to(&location).into_response())
 }
 
-async fn run(state: Arc<State>, plan: Plan, job: Arc<Job>) {
-    let done = state.catalog.restore(plan.requests, job.progress.clone(), job.cancel.clone()).await;
+async fn carry_out(state: Arc<State>, plan: Plan, run: Arc<Job>) {
+    let done = state.catalog.restore(plan.requests, run.progress.clone(), run.cancel.clone()).await;
     let mut report = done.map_or_else(Report::of_error, |outcome| Report::of_outcome(&outcome, plan.is_whole));
-    report.paragraphs.extend(job.progress.warnings());
-    let _ = job.report.set(report);
-    job.ended.cancel();
+    report.paragraphs.extend(run.progress.warnings());
+    let _ = run.report.set(report);
+    run.ended.cancel();
 }
 
 pub(super) async fn show(state: Shared, page: Page, Path(number): Path<u64>) -> Result<Response, PageError> {
-    let job = state.jobs.get(number)?;
-    let mut frame = state.frame(job.notices.clone());
-    frame.notices.extend(job.report.get().iter().flat_map(|report| display::notices(&report.cautions, None)));
+    let run = state.jobs.get(number)?;
+    let mut frame = state.frame(run.notices.clone());
+    frame.notices.extend(run.report.get().iter().flat_map(|report| display::notices(&report.cautions, None)));
     // The restore's own page needs no notice that it is running.
     frame.running.take_if(|running| *running == number);
-    let destination = safe_path(&job.destination);
-    render(&JobPage { page, frame, job: &job, destination, status: job.status(), report: job.report.get() })
+    let destination = safe_path(&run.destination);
+    render(&JobPage { page, frame, run: &run, destination, status: run.status(), report: run.report.get() })
 }
 
 /// Sends the status of a restore until it has ended.
 pub(super) async fn events(state: Shared, Path(number): Path<u64>) -> Result<Response, PageError> {
-    let statuses = stream::unfold(Some(state.jobs.get(number)?), |job| async move {
-        let job: Arc<Job> = job?;
-        let _ = tokio::time::timeout(EVENT_INTERVAL, job.ended.cancelled()).await;
-        let status = job.status();
+    let statuses = stream::unfold(Some(state.jobs.get(number)?), |run| async move {
+        let run: Arc<Job> = run?;
+        let _ = tokio::time::timeout(EVENT_INTERVAL, run.ended.cancelled()).await;
+        let status = run.status();
         let event = Event::default().data(serde_json::json!(status).to_string());
-        Some((Ok::<_, Infallible>(event), (!status.has_ended).then_some(job)))
+        Some((Ok::<_, Infallible>(event), (!status.has_ended).then_some(run)))
     });
     Ok(Sse::new(statuses).into_response())
 }
