@@ -98,7 +98,8 @@ async fn add(session: &OperatorSession, args: &AddArgs, output: Output) -> Resul
         let roster = session.operator.roster().await?;
         // An interrupted attempt may have made the replacement already.
         let newcomer = session.operator.identify(candidate).await?;
-        if !roster.keyset.orchestrators.iter().any(|node| node.key == newcomer.key) {
+        let has_joined = roster.keyset.orchestrators.iter().any(|node| node.key == newcomer.key);
+        if !has_joined {
             let leaving = find(&roster, name)?;
             roster.check_leave(leaving, true)?;
             let would = [

@@ -95,10 +95,13 @@ async fn add(args: AddArgs, output: Output) -> Result<(), CliError> {
         };
         let (_, keyset) = session.operator.keyset().await?;
         let admins = keyset.admins.iter().map(|admin| admin.key);
-        if admins.chain(keyset.orchestrators.iter().map(|node| node.key)).any(|key| key == args.key) {
+        let orchestrators = keyset.orchestrators.iter().map(|node| node.key);
+        if admins.chain(orchestrators).any(|key| key == args.key) {
             return Err(CliError::invalid("this key is an admin's or an orchestrator's, so a role would not limit it"));
         }
-        if session.operator.people().await?.iter().any(|other| other.name == args.name && other.key != args.key) {
+        let people = session.operator.people().await?;
+        let is_name_taken = people.iter().any(|other| other.name == args.name && other.key != args.key);
+        if is_name_taken {
             return Err(CliError::invalid(format!("a person with another key is already called {:?}", args.name))
                 .hint(format!("Choose another name, or run {} first.", command!("nuthatch person remove"))));
         }
@@ -140,6 +143,7 @@ async fn remove(args: RemoveArgs, output: Output) -> Result<(), CliError> {
         let person = choose::choose(&all, &args.person, "person", list, |it| &it.name, |it| it.key.to_string())?;
         session.operator.submit(vec![Payload::Person(Person { role: None, ..person.clone() })]).await?;
         let (_, keyset) = session.operator.keyset().await?;
+        // A web service has a role, and may also have an admin key under this name.
         let admin = format!("{}-admin", person.name);
         if keyset.admins.iter().any(|known| known.name == admin) {
             let quoted = text::word(&admin);

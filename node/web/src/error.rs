@@ -135,7 +135,7 @@ impl From<StoreError> for PageError {
 fn sentence(message: &str) -> String {
     let mut text = message.to_owned();
     let is_word = message.split(' ').next().is_some_and(|word| word.bytes().all(|byte| byte.is_ascii_lowercase()));
-    if let Some(first) = text.get_mut(..1).filter(|_| is_word) {
+    if is_word && let Some(first) = text.get_mut(..1) {
         first.make_ascii_uppercase();
     }
     if !text.ends_with(['.', '?']) {

@@ -140,10 +140,12 @@ fn options(args: &Args) -> Result<Options, CliError> {
     if options.home.is_none() && options.data_dir.is_none() {
         let home = home.display();
         let data_dir = data_dir.display();
-        let sudo = match node_host::os::is_elevated() {
-            true => "",
-            false if cfg!(windows) => "If this machine is enrolled, open the terminal with Run as administrator. ",
-            false => "If root set up or enrolled this machine, run `sudo nuthatch web`. ",
+        let sudo = if node_host::os::is_elevated() {
+            ""
+        } else if cfg!(windows) {
+            "If this machine is enrolled, open the terminal with Run as administrator. "
+        } else {
+            "If root set up or enrolled this machine, run `sudo nuthatch web`. "
         };
         let demo = if cfg!(target_os = "linux") {
             format!(" To try the page, run {}.", command!("nuthatch demo --web"))

@@ -117,8 +117,8 @@ impl Gate {
         if digest(path.get(..self.site.base.len())?) != digest(&self.site.base) {
             return None;
         }
-        let offered: Vec<blake3::Hash> = cookies(headers, COOKIE).iter().map(|it| digest(it)).collect();
-        self.secrets().sessions.iter().find(|(cookie, _)| offered.contains(cookie)).map(|(_, it)| it.clone())
+        let offered: Vec<blake3::Hash> = cookies(headers, COOKIE).iter().map(|cookie| digest(cookie)).collect();
+        self.secrets().sessions.iter().find(|(cookie, _)| offered.contains(cookie)).map(|(_, session)| session.clone())
     }
 
     /// Answers a one-time link.
@@ -206,7 +206,9 @@ async fn admit(gate: &Gate, request: Request, next: Next) -> Result<Response, Pa
     if path.starts_with("/assets/") {
         return Ok(next.run(request).await);
     }
-    if let Some(link) = path.strip_prefix(LINK_PREFIX).filter(|_| request.method() == Method::GET) {
+    if let Some(link) = path.strip_prefix(LINK_PREFIX)
+        && request.method() == Method::GET
+    {
         return gate.open(link);
     }
     let session = gate.session(&path, request.headers()).ok_or_else(|| signed_out("You need a link to sign in"))?;

@@ -93,7 +93,8 @@ async fn remove(session: &OperatorSession, args: &Args, output: Output) -> Resul
     let signed: Vec<&Record> = leaving.signed().collect();
     let except = chosen(&signed, &args.except)?;
     let reverted = if except.contains(&Subject::Policies) {
-        Box::pin(preview_policies(session, &leaving, !args.change.yes, output)).await
+        let is_dry = !args.change.yes;
+        Box::pin(preview_policies(session, &leaving, is_dry, output)).await
     } else {
         None
     };
@@ -113,13 +114,13 @@ async fn remove(session: &OperatorSession, args: &Args, output: Output) -> Resul
     }
 
     // The admin may have signed more since the preview, so the result lists the records too.
-    let listed: String = kept.iter().take(SHOWN_MAX).map(|record| format!("\n  {}", listed(record))).collect();
+    let kept_lines: String = kept.iter().take(SHOWN_MAX).map(|record| format!("\n  {}", listed(record))).collect();
     let root = args.change.root.unlock(session)?;
     let leaving = leaving.again().await?;
     let changed = leaving.remove(&except, &root).await.map_err(again)?;
     output.result(Report { acted: true, plan, keyset: changed.keyset, signed_again: changed.signed_again }, || {
         let records = human::counted(changed.signed_again as u64, "record");
-        format!("Removed the admin {name}, and signed {records} again.{listed}")
+        format!("Removed the admin {name}, and signed {records} again.{kept_lines}")
     });
     if let Some(consequences) = &reverted {
         consequences.note(output);
@@ -180,7 +181,8 @@ fn chosen(signed: &[&Record], except: &[String]) -> Result<BTreeSet<Subject>, Cl
     let mut chosen = BTreeSet::new();
     for wanted in except {
         let wanted = wanted.to_lowercase();
-        let is_meant = |record: &&&Record| id(record) == wanted || wanted.len() >= 4 && id(record).starts_with(&wanted);
+        let may_be_prefix = wanted.len() >= 4;
+        let is_meant = |record: &&&Record| id(record) == wanted || (may_be_prefix && id(record).starts_with(&wanted));
         let meant: Vec<&&Record> = signed.iter().filter(is_meant).collect();
         let ids: BTreeSet<String> = meant.iter().map(|record| id(record)).collect();
         if ids.len() != 1 {

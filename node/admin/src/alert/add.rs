@@ -137,7 +137,7 @@ fn newer_option(target: &Target) -> Option<&'static str> {
 }
 
 /// Stores a target, or replaces the one with its name.
-pub async fn save(session: &OperatorSession, target: &Target) -> Result<(), CliError> {
+pub async fn save_target(session: &OperatorSession, target: &Target) -> Result<(), CliError> {
     if let Some(option) = newer_option(target) {
         session.operator.require_target_option(option).await?;
     }
@@ -157,7 +157,7 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
     if args.weekly_report {
         target.set_weekly_report();
     }
-    OperatorSession::with(&args.home, async |session| save(session, &target).await).await?;
+    OperatorSession::with(&args.home, async |session| save_target(session, &target).await).await?;
     output.result_with_advice(TargetReport::new(&target), || {
         let name = text::safe(&target.name);
 

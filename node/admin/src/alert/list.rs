@@ -45,7 +45,10 @@ struct AlertReport {
 pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
     let (mut alerts, has_target) = OperatorSession::with(&args.home, async |session| {
         let records = session.operator.records(Vec::new()).await?;
-        let has_target = records.iter().any(|it| matches!(it.payload(), Payload::Target(to) if to.channel.is_some()));
+        // A removed target keeps a record without a channel.
+        let has_target = records
+            .iter()
+            .any(|record| matches!(record.payload(), Payload::Target(target) if target.channel.is_some()));
         Ok((session.operator.alerts().await?, has_target))
     })
     .await?;

@@ -12,8 +12,8 @@ use node_session::{
 };
 
 pub use self::{
-    add::save as save_target,
-    targets::{Tested, remove_named as remove_target},
+    add::save_target,
+    targets::{Tested, remove_target},
 };
 
 /// Send alerts when backups fail or are late.

@@ -1,4 +1,4 @@
-//! `alert silence` and `alert unsilence`, which hold back the alerts about one client for a time.
+//! `alert silence` and `alert unsilence`, which suppress the alerts about one client for a time.
 
 use std::time::Duration;
 

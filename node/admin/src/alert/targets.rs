@@ -119,14 +119,14 @@ struct RemoveReport {
 }
 
 /// Removes the target with this name, by replacing its record with one that has no channel.
-pub async fn remove_named(session: &OperatorSession, name: &str) -> Result<(), CliError> {
+pub async fn remove_target(session: &OperatorSession, name: &str) -> Result<(), CliError> {
     let all = fetch(session).await?;
     let target = choose::choose(&all, name, "target", "nuthatch alert targets", |it| &it.name, |_| String::new())?;
     Ok(session.operator.submit(vec![Payload::Target(Target { channel: None, ..target.clone() })]).await?)
 }
 
 pub async fn remove(args: RemoveArgs, output: Output) -> Result<(), CliError> {
-    OperatorSession::with(&args.home, async |session| remove_named(session, &args.name).await).await?;
+    OperatorSession::with(&args.home, async |session| remove_target(session, &args.name).await).await?;
     let report = RemoveReport { name: args.name };
     output.result(&report, || format!("Removed the alert target {}.", text::safe(&report.name)));
     Ok(())

@@ -74,14 +74,18 @@ pub(super) fn keyset_change(before: &Keyset, keyset: &Keyset) -> Option<Wording>
             None => Wording::new("release key removed", "no machine installs upgrades by policy".into()),
         });
     }
-    for admin in keyset.admins.iter().filter(|admin| before.admins.iter().all(|old| old.key != admin.key)) {
+    let added_admins = keyset.admins.iter().filter(|admin| before.admins.iter().all(|old| old.key != admin.key));
+    for admin in added_admins {
         let rights = "may set hooks and upgrades, order restores, approve recoveries and export escrowed keys";
         changes.push(Wording::new("admin added", format!("{} {rights}", admin.name)));
     }
-    for admin in before.admins.iter().filter(|admin| keyset.admins.iter().all(|new| new.key != admin.key)) {
+    let removed_admins = before.admins.iter().filter(|admin| keyset.admins.iter().all(|new| new.key != admin.key));
+    for admin in removed_admins {
         changes.push(Wording::new("admin removed", format!("{} is no longer an admin", admin.name)));
     }
-    for node in keyset.orchestrators.iter().filter(|node| before.orchestrators.iter().all(|old| old.key != node.key)) {
+    let added_nodes =
+        keyset.orchestrators.iter().filter(|node| before.orchestrators.iter().all(|old| old.key != node.key));
+    for node in added_nodes {
         let details = format!("{} gets the storage credentials, but no key to the backups", node.name);
         changes.push(Wording::new("orchestrator added", details));
     }
@@ -145,12 +149,13 @@ pub(super) async fn granting_revisions(
             }
         }
         // The oldest revision that the ledger remembers has nothing to be compared with.
-        if !grants.is_empty() && previous.number.checked_add(1) == Some(index.number) {
+        let follows_previous = previous.number.checked_add(1) == Some(index.number);
+        if !grants.is_empty() && follows_previous {
             // The author's message comes last, so that it cannot pass for these words.
             let message =
                 if index.message.is_empty() { String::new() } else { format!("; message: {}", index.message) };
-            revisions
-                .insert(amendment.index.hash(), format!("revision {}: {}{message}", index.number, grants.join("; ")));
+            let details = format!("revision {}: {}{message}", index.number, grants.join("; "));
+            revisions.insert(amendment.index.hash(), details);
         }
         previous = index;
     }

@@ -148,11 +148,9 @@ impl Log {
 
     /// The table's rows for a range of entries that is counted from the newest.
     pub fn newest_rows(&self, range: Range<usize>) -> Vec<Vec<String>> {
-        self.describe(self.count() - range.end..self.count() - range.start)
-            .iter()
-            .rev()
-            .map(|entry| entry.row(&self.labels))
-            .collect()
+        let from_oldest = self.count() - range.end..self.count() - range.start;
+        let entries = self.describe(from_oldest);
+        entries.iter().rev().map(|entry| entry.row(&self.labels)).collect()
     }
 }
 

@@ -28,9 +28,10 @@ pub async fn change(
         if action == DispositionAction::Unpin && *disposition != Some(Disposition::Pinned) {
             return Err(CliError::invalid(format!("snapshot {} is not pinned", record.id.short())));
         }
-        let purge = disposition.and_then(|it| it.forgotten().copied()).filter(|it| it.purged.is_some());
-        if let Some(purge) = purge {
-            return Err(purged::refusal(session, record, purge.at).await);
+        if let Some(forgotten) = disposition.and_then(|disposition| disposition.forgotten().copied())
+            && forgotten.purged.is_some()
+        {
+            return Err(purged::refusal(session, record, forgotten.at).await);
         }
         if !ids.contains(&record.id) {
             ids.push(record.id);

@@ -83,7 +83,8 @@ impl Choice {
         let action = if request.now { DispositionAction::ForgetNow } else { DispositionAction::Forget };
         let ids: Vec<SnapshotId> = self.chosen.iter().map(|snapshot| snapshot.id).collect();
         let seen = (self.client.client, &self.review);
-        if request.all && request.job.is_none() {
+        let is_whole_client = request.all && request.job.is_none();
+        if is_whole_client {
             session.operator.give_up_backups(seen, action, &ids).await?;
         } else {
             session.operator.change_dispositions(seen, action, &ids).await?;

@@ -67,7 +67,10 @@ impl Preview {
         let (selected, others): (Vec<_>, Vec<_>) = review.snapshots.items.iter().partition(|it| is_selected(it));
         let count = selected.iter().filter(|it| is_releasable(it)).count() as u64;
         let newest = selected.iter().map(|it| it.record.commit.lease).max();
-        let Some(through) = newest.filter(|_| count > 0) else { return Ok(Self { review, warning, release: None }) };
+        let through = match newest {
+            Some(lease) if count > 0 => lease,
+            _ => return Ok(Self { review, warning, release: None }),
+        };
         let leaves_holds = others.into_iter().any(is_releasable);
         let release = Release { client, series, leaves_holds, holds: human::counted(count, "hold"), through };
 

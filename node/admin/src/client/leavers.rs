@@ -59,5 +59,6 @@ impl Leavers {
 fn legal_hold(policies: &Policies, enrollment: &Enrollment) -> Option<Duration> {
     let resolved = Layers::of(policies, enrollment).resolve();
     let is_fixed = resolved.items("keep_within").iter().any(|item| item.fixed);
-    resolved.values().keep_within.filter(|_| is_fixed)
+    let keep_within = resolved.values().keep_within;
+    if is_fixed { keep_within } else { None }
 }

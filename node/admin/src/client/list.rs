@@ -43,9 +43,10 @@ struct Report {
 }
 
 pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
-    let (mut clients, now) =
-        OperatorSession::with(&args.home, async |it| Ok((it.operator.clients_anywhere().await?, it.env().clock.now())))
-            .await?;
+    let (mut clients, now) = OperatorSession::with(&args.home, async |session| {
+        Ok((session.operator.clients_anywhere().await?, session.env().clock.now()))
+    })
+    .await?;
     clients.sort_by(|a, b| a.enrollment.name.cmp(&b.enrollment.name));
     // With thousands of clients, building the summaries takes longer than building the table.
     let summaries = if output.is_json() { clients.iter().map(Summary::of).collect() } else { Vec::new() };

@@ -68,7 +68,9 @@ async fn revoke(session: &OperatorSession, args: &Args, output: Output) -> Resul
     let client = clients::find(session, &args.client).await?;
     let id = client.enrollment.client;
     let called = called(&client);
-    if client.is_ended() || (client.revoked && args.keys_only) {
+    // A client whose keys are revoked can still be revoked permanently.
+    let is_already_revoked = client.is_ended() || (client.revoked && args.keys_only);
+    if is_already_revoked {
         return Err(CliError::invalid(format!("{called} is already revoked")));
     }
 

@@ -135,7 +135,9 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
         output.note(ONLY_SNAPSHOTS);
     }
     let with_messages = runs.iter().find(|listed| has_messages(listed)).and_then(|listed| listed.number);
-    if let Some(number) = with_messages.filter(|_| !client.revoked) {
+    if let Some(number) = with_messages
+        && !client.revoked
+    {
         // A name may need quoting, or be ambiguous.
         let is_plain = args.client.chars().all(|letter| letter.is_alphanumeric() || "-_.".contains(letter));
         let machine = if is_plain { args.client } else { id.short() };

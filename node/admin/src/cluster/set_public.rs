@@ -120,7 +120,7 @@ async fn set(session: &OperatorSession, args: &Args) -> Result<Report, CliError>
         return Ok(report);
     };
     let shared = args.address.as_ref().filter(|url| url.is_direct()).map(|url| url.authority.clone());
-    let current = storage.public_address().filter(|_| !args.remove);
+    let current = if args.remove { None } else { storage.public_address() };
     // The storage's address follows the orchestrator's only if the two shared one before.
     let previous = node.public_address().map(|url| url.authority);
     let own_address = current.clone().filter(|current| Some(current) != previous.as_ref());
@@ -175,7 +175,9 @@ fn choose_storage(all: &[Storage], own_addresses: &[String], args: &Args) -> Res
     }
     let host = |address: &str| TunnelUrl::parse(address).map(|url| url.host().to_owned());
     let hosts: Vec<_> = own_addresses.iter().flat_map(|list| addresses::each(list)).map(host).collect();
-    let mut local = all.iter().filter(|it| !it.ca_certificates.is_empty() && hosts.contains(&host(&it.endpoint)));
+    let is_built_in_here =
+        |storage: &&Storage| !storage.ca_certificates.is_empty() && hosts.contains(&host(&storage.endpoint));
+    let mut local = all.iter().filter(is_built_in_here);
     match (local.next(), local.next()) {
         (Some(only), None) => Ok(Some(only.clone())),
         (None, _) if args.storage_address.is_none() => Ok(None),

@@ -123,7 +123,8 @@ impl<'a> Erasure<'a> {
             return Err(CliError::invalid("a storage with --allow-archive cannot be pruned, so nothing can be erased"));
         }
         let copies = storage.copies();
-        if let Some(name) = options.without_copy.iter().find(|name| copies.iter().all(|it| it.storage.name != **name)) {
+        let is_unknown = |name: &&String| copies.iter().all(|copy| copy.storage.name != **name);
+        if let Some(name) = options.without_copy.iter().find(is_unknown) {
             return Err(CliError::not_found(format!("the storage {:?} has no copy {name:?}", storage.name))
                 .hint(format!("{} shows the copies.", command!("nuthatch storage copy list"))));
         }
@@ -162,7 +163,9 @@ impl<'a> Erasure<'a> {
         }
 
         let grace_ends = self.grace_ends(&self.review);
-        if let Some(until) = grace_ends.filter(|_| !self.options.now) {
+        if let Some(until) = grace_ends
+            && !self.options.now
+        {
             would.push(format!(
                 "keep the originals until {}, so that they can be undeleted; this command deletes their data after \
                  that, or at once with --now",
@@ -196,13 +199,16 @@ impl<'a> Erasure<'a> {
 
         let mut review = self.review_again().await?;
         let lagging = self.update_copies(&eraser, &review).await?;
-        if let Some(until) = self.grace_ends(&review).filter(|_| !self.options.now) {
+        if let Some(until) = self.grace_ends(&review)
+            && !self.options.now
+        {
             let reason = format!(
                 "The originals can be undeleted until {}. Run this command again after that, or add --now.",
                 human::time(until)
             );
             return Ok(self.everywhere(lagging, &reason, Some(until)));
         }
+        // No original may be purged while a copy that has it lacks its replacement.
         if !lagging.is_empty() {
             return Ok(self.everywhere(lagging, "The originals stay until every copy has the replacements.", None));
         }
@@ -223,7 +229,8 @@ impl<'a> Erasure<'a> {
             return Ok(self.everywhere(Vec::new(), reason, None));
         }
 
-        let purged_at = among(&review, self.originals).into_iter().filter_map(forgotten).map(|it| it.at).max();
+        let marks = among(&review, self.originals).into_iter().filter_map(forgotten);
+        let purged_at = marks.map(|mark| mark.at).max();
         eraser.erase_pruned(pruned, purged_at.unwrap_or_default(), &skipped).await
     }
 
@@ -258,9 +265,9 @@ impl<'a> Erasure<'a> {
         let unpurged: BTreeSet<SnapshotId> = self.unpurged(&self.review).into_iter().collect();
         let open_pairs = self.originals.pairs.iter().filter(|(original, _)| unpurged.contains(original));
         let replacements: BTreeSet<SnapshotId> = open_pairs.map(|(_, replacement)| *replacement).collect();
-        let listed =
-            self.review.snapshots.items.iter().filter(|it| is_listed(it) && replacements.contains(&it.record.id));
-        let Some(last) = listed.map(|it| it.record.commit.sequence).max() else { return Ok(()) };
+        let snapshots = self.review.snapshots.items.iter();
+        let listed = snapshots.filter(|snapshot| is_listed(snapshot) && replacements.contains(&snapshot.record.id));
+        let Some(last) = listed.map(|snapshot| snapshot.record.commit.sequence).max() else { return Ok(()) };
 
         let clock = &self.session.env().clock;
         let give_up = clock.monotonic() + ATTESTATION_TIMEOUT;
@@ -301,9 +308,8 @@ impl<'a> Erasure<'a> {
         for copy in self.storage.copies().iter().filter(|copy| !self.skips(copy)) {
             let state = self.session.operator.location_state(repository, copy.slot).await?;
             let uncopied = UncopiedRewrite::find(review, repository, &state);
-            if uncopied.iter().any(|rewrite| named.contains(&rewrite.original.id))
-                && let Err(error) = eraser.update_copy(copy).await
-            {
+            let lacks_replacement = uncopied.iter().any(|rewrite| named.contains(&rewrite.original.id));
+            if lacks_replacement && let Err(error) = eraser.update_copy(copy).await {
                 let mut remainder = Remainder::after_failure(copy, &error);
                 let option = node_host::text::word(&copy.storage.name);
                 remainder.reason += &format!(" To go on without it, add --without-copy {option}.");

@@ -82,12 +82,10 @@ impl Originals {
         let review = await_review(session, self.client).await?;
         let steps = self.open_steps(&review)?;
         let originals = || steps.pairs.iter().map(|(original, _)| *original).chain(steps.unreplaced.iter().copied());
-        let mut result = ForgottenOriginals {
-            count: originals().filter(|original| is_listed(original)).count() as u64,
-            expired: originals().filter(|original| !is_listed(original) && is_judged(original.disposition)).count()
-                as u64,
-            acceptance: None,
-        };
+        let listed = originals().filter(|original| is_listed(original));
+        let expired = originals().filter(|original| !is_listed(original) && is_judged(original.disposition));
+        let mut result =
+            ForgottenOriginals { count: listed.count() as u64, expired: expired.count() as u64, acceptance: None };
 
         if !steps.pairs.is_empty() && !self.link(session, &review, &steps).await? {
             self.forget_as_imports(session, &review, &steps, &mut result).await?;
@@ -112,10 +110,12 @@ impl Originals {
             let original = find(original)?;
             let replacement = find(replacement)?;
             let is_linked = replacement.record.replaces() == Some(original.record.commit.sequence);
-            if !is_judged(original.disposition) && (is_linked || !is_listed(replacement)) {
+            let is_forgotten_by_person = !is_judged(original.disposition);
+            if is_forgotten_by_person && (is_linked || !is_listed(replacement)) {
                 continue;
             }
             require_unused(original)?;
+            // The original has only expired, so retention could bring it back, and no replacement is left to link.
             if !is_listed(original) && !is_listed(replacement) {
                 steps.unreplaced.push(original);
                 continue;
@@ -166,12 +166,9 @@ impl Originals {
 
         // Retention would bring the expired snapshots of these series back once the originals are gone.
         let series = |record: &SnapshotRecord| (record.repository, record.commit.series);
-        let rewritten: BTreeSet<_> = steps
-            .pairs
-            .iter()
-            .filter(|(original, _)| is_judged(original.disposition))
-            .map(|(original, _)| series(&original.record))
-            .collect();
+        let originals = steps.pairs.iter().map(|(original, _)| original);
+        let judged = originals.filter(|original| is_judged(original.disposition));
+        let rewritten: BTreeSet<_> = judged.map(|original| series(&original.record)).collect();
         let named = self.ids();
         let would_return = |snapshot: &&ReviewedSnapshot| {
             let has_expired = snapshot.disposition.is_some_and(|it| it.forgotten().is_some_and(is_expired));

@@ -48,7 +48,7 @@ struct Report<'a> {
 
 pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
     let session = OperatorSession::open(&args.home.path()?).await?;
-    let found = async {
+    let export = async {
         let clients = match &args.client {
             Some(wanted) => vec![clients::only_among(&session.operator.clients().await?, wanted)?.clone()],
             None => session.operator.clients().await?,
@@ -59,22 +59,23 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
         for enrollment in clients.into_iter().map(|client| client.enrollment) {
             let tenures = session.operator.tenures(enrollment.client).await?;
             let rings: Vec<_> = tenures.into_iter().filter_map(|tenure| tenure.ring).collect();
-            if rings.iter().any(|ring| !ring.escrow.is_empty()) {
-                text.extend(
-                    rings.iter().map(|ring| format!("{} {}\n", REQUEST.write(1, ring), text::safe(&enrollment.name))),
-                );
+            let has_used_escrow = rings.iter().any(|ring| !ring.escrow.is_empty());
+            if has_used_escrow {
+                for ring in &rings {
+                    text += &format!("{} {}\n", REQUEST.write(1, ring), text::safe(&enrollment.name));
+                }
                 names.push(enrollment.name);
             }
         }
         // Record the export before the file exists, so that no export is missing from the audit log.
         if !names.is_empty() {
-            let export = EscrowExport { client: only, at: session.env().clock.now(), more: Default::default() };
-            session.operator.submit(vec![Payload::EscrowExport(export)]).await?;
+            let record = EscrowExport { client: only, at: session.env().clock.now(), more: Default::default() };
+            session.operator.submit(vec![Payload::EscrowExport(record)]).await?;
         }
         Ok((text, names))
     };
-    let found = found.await;
-    let (text, names) = session.close(found).await?;
+    let exported = export.await;
+    let (text, names) = session.close(exported).await?;
     if names.is_empty() {
         let who = args.client.map_or("no client has".into(), |name| format!("{} has never", text::safe(&name)));
         return Err(CliError::not_found(format!("{who} put keys in escrow"))

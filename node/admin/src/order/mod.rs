@@ -99,7 +99,8 @@ async fn await_results(
         let (_, status) = found.ok_or_else(|| {
             CliError::not_found("the order was issued, but it applies to no client that you may view")
         })?;
-        if status.done + status.failed + status.waiting == 0 {
+        let selected_clients = status.done + status.failed + status.waiting;
+        if selected_clients == 0 {
             return Err(CliError::not_found(format!("no client matches {who:?}"))
                 .hint(format!("{} lists the clients and their tags.", command!("nuthatch client list"))));
         }

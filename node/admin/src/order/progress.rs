@@ -8,7 +8,7 @@ use protocol::{ids::ClientId, wire::OrderStatus};
 
 use super::surroundings::Machines;
 
-/// The first and the longest pause between two updates. Each lists all clients, and prints new lines.
+/// The first and the longest interval between two updates. Each lists all clients, and prints new lines.
 const PAUSE_FIRST: Duration = Duration::from_secs(5);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// The number of machines in one update.

@@ -126,14 +126,12 @@ pub fn parse_restore_source(text: &std::ffi::OsStr) -> Result<RestoreSource, Cli
     let example = "Write an absolute path on the client, such as /home/ada/report.odt or latest~1:/home/ada.";
     let path = address.path.ok_or_else(|| CliError::usage(format!("{text:?} names no path")).hint(example))?;
     check_restore_path(&path).map_err(CliError::usage)?;
+    let is_id_prefix =
+        |id: &str| (1..=ID_DIGITS).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_hexdigit());
     let snapshot = match address.snapshot {
         SnapshotRef::Latest => "latest".into(),
         SnapshotRef::BeforeLatest(steps) => format!("latest~{steps}"),
-        SnapshotRef::IdPrefix(id)
-            if (1..=ID_DIGITS).contains(&id.len()) && id.bytes().all(|it| it.is_ascii_hexdigit()) =>
-        {
-            id
-        }
+        SnapshotRef::IdPrefix(id) if is_id_prefix(&id) => id,
         SnapshotRef::IdPrefix(other) => {
             return Err(
                 CliError::usage(format!("{other:?} is not `latest`, `latest~N` or a snapshot id")).hint(example)

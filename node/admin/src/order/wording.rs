@@ -23,11 +23,14 @@ pub fn task_name(task: Task) -> &'static str {
 
 /// The outcome of an answered order to back up.
 pub fn backup_outcome(task: Task, answer: Option<&OrderAnswer>) -> Option<RunOutcome> {
-    answer.filter(|_| task == Task::BackUp).map(|answer| RunOutcome::of(&answer.run))
+    if task != Task::BackUp {
+        return None;
+    }
+    answer.map(|answer| RunOutcome::of(&answer.run))
 }
 
 pub(super) fn share_read(task: Task, answer: &OrderAnswer) -> Option<ShareRead> {
-    answer.share_read().filter(|_| matches!(task, Task::Verify(_)))
+    if matches!(task, Task::Verify(_)) { answer.share_read() } else { None }
 }
 
 /// Summarizes a client's answer. For a check, it says how much was read, because the rest may still be damaged.

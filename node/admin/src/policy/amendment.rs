@@ -273,12 +273,14 @@ fn revised(before: &Policies, revision: &mut Revision<'_>) -> Result<Policies, F
 /// Rejects changed policies with settings that clients could not apply, or that name an unknown storage or a new,
 /// unknown alert target.
 fn check(before: &Policies, after: &Policies, known: &Known, clients: &[ClientStatus]) -> Result<(), Failure> {
-    for (selector, layer) in after.iter().filter(|(selector, layer)| before.get(selector) != Some(layer)) {
+    let changed = after.iter().filter(|(selector, layer)| before.get(selector) != Some(layer));
+    for (selector, layer) in changed {
         policy::check(selector, layer, before.get(selector)).map_err(Failure::invalid)?;
         node_session::options::patterns::check_policy(layer, before.get(selector)).map_err(Failure::invalid)?;
         let layers = Layers { layers: vec![(selector.clone(), layer.clone())], ..Layers::default() };
         for job in [JobName::main()].into_iter().chain(JobKey::jobs_in(layer)) {
-            Rules { path_rules: path_rules(&layers.of_job(&job), |resolved| resolved), ..Rules::default() }.check()?;
+            let rules = Rules { path_rules: path_rules(&layers.of_job(&job), |resolved| resolved), ..Rules::default() };
+            rules.check()?;
         }
         if let Some(Given::One(name)) = layer.settings.get("storage").map(|setting| &setting.value)
             && name != "default"

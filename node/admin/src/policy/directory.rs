@@ -122,10 +122,11 @@ fn files_in(dir: &Path, skipped: &mut Vec<String>) -> Result<Vec<(PathBuf, Strin
     for path in all {
         let relative =
             path.strip_prefix(dir).unwrap_or(&path).to_string_lossy().replace(std::path::MAIN_SEPARATOR, "/");
-        let Some((name, _)) = relative.rsplit_once('.').filter(|(_, ending)| ending.eq_ignore_ascii_case("toml"))
-        else {
+        let toml_name = relative.rsplit_once('.').filter(|(_, ending)| ending.eq_ignore_ascii_case("toml"));
+        let Some((name, _)) = toml_name else {
             let is_among_policies = relative.split_once('/').is_some_and(|(kind, _)| KINDS.contains(&kind));
-            if !is_hidden(&path) && (is_among_policies || relative.to_lowercase().contains(".toml")) {
+            let looks_like_policy = is_among_policies || relative.to_lowercase().contains(".toml");
+            if looks_like_policy && !is_hidden(&path) {
                 skipped.push(format!("{} was skipped, because its name does not end in .toml.", path.display()));
             }
             continue;
@@ -215,6 +216,7 @@ async fn export_files(session: &OperatorSession, args: &ExportArgs, output: Outp
     }
     let files = wanted.iter().map(|(path, _)| path.to_string_lossy().into_owned()).collect();
     let report = ExportReport { acted: true, number, files };
+    // An export that only creates files needs no confirmation.
     if !choose::decided(output, args.yes || would.is_empty(), &would, &report) {
         return Ok(());
     }

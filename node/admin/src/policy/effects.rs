@@ -168,8 +168,10 @@ fn next_step(finding: &Finding, machines: &BTreeSet<Machine>) -> Option<String> 
             Some(format!("Upgrade Nuthatch on each machine that is too old. Otherwise {until_then}."))
         }
         (Effect::RemovesJob, Some(job)) if !job.is_main() => {
-            let only = machines.first().filter(|_| machines.len() == 1);
-            let client = only.map_or_else(|| "NAME".into(), |machine| client_word(&machine.name, &machine.client));
+            let client = match machines.first() {
+                Some(only) if machines.len() == 1 => client_word(&only.name, &only.client),
+                _ => "NAME".into(),
+            };
             Some(format!(
                 "If you do not need them, `nuthatch snapshot forget --client {client} --job {job} --yes` removes them."
             ))

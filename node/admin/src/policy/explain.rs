@@ -117,8 +117,8 @@ impl ClientPolicies {
         let Origin::Policy(selector, path) = origin else {
             return if *origin == Origin::Token { "token" } else { "default" }.into();
         };
-        let who =
-            self.layers.layers.iter().zip(&self.who).find(|((of, _), _)| of == selector).map_or("", |(_, who)| who);
+        let mut named_layers = self.layers.layers.iter().zip(&self.who);
+        let who = named_layers.find(|((of, _), _)| of == selector).map_or("", |(_, who)| who);
         path.as_ref().map_or_else(|| who.into(), |path| format!("{who} at {}", shown_value(path)))
     }
 
@@ -296,8 +296,10 @@ fn table(client: &ClientPolicies, job: &JobName, resolved: &Resolved) -> String 
         }
     }
     let layers = ["default"].into_iter().chain(client.who.iter().map(String::as_str)).collect::<Vec<_>>().join(", ");
-    let system = Some(client.layers.system).filter(|system| *system != System::Linux);
-    let system = system.map(|system| format!(" ({})", system.name())).unwrap_or_default();
+    let system = match client.layers.system {
+        System::Linux => String::new(),
+        other => format!(" ({})", other.name()),
+    };
     let of_job = if job.is_main() { String::new() } else { format!("the job {job} of ") };
     let heading =
         format!("Settings of {of_job}{}{system} at policy revision {}, from: {layers}", client.name, client.number);

@@ -146,7 +146,8 @@ pub(super) async fn rollback(args: RollbackArgs, output: Output) -> Result<(), C
         let (policies, author) = revision(session, args.number).await?;
         let (_, keyset) = session.operator.keyset().await?;
         // Without this check, an orchestrator could forge the policies that an admin is about to sign.
-        if author.is_some_and(|author| keyset.admins.iter().all(|admin| admin.key != author)) {
+        let has_unknown_author = author.is_some_and(|author| keyset.admins.iter().all(|admin| admin.key != author));
+        if has_unknown_author {
             let message = format!("policy revision {} was not signed by a current admin", args.number);
             return Err(CliError::invalid(message).hint(format!(
                 "Review it with {}, and repeat its settings with {}.",

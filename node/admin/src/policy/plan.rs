@@ -57,6 +57,7 @@ pub(super) async fn plan(
         }
         let selector = match (names.parse(&who).await, machine) {
             (Ok(selector), _) => selector,
+            // No machine has this name, or several do.
             (Err(error), Some(name)) if matches!(error.code, ErrorCode::NotFound | ErrorCode::Invalid) => {
                 // A mistake in the file must not wait for the day on which it finds its machine.
                 policy::check(&Selector::Client(ClientId([0; 16])), &layer, None).map_err(wrong)?;
@@ -75,7 +76,8 @@ pub(super) async fn plan(
         }
     }
 
-    if !client_files.is_empty() || before.keys().any(|selector| matches!(selector, Selector::Client(_))) {
+    let had_client_policies = before.keys().any(|selector| matches!(selector, Selector::Client(_)));
+    if !client_files.is_empty() || had_client_policies {
         let clients = names.clients().await?;
         for (name, layer) in shared_names {
             if let Some(selector) = only_holder(&name, clients, before, &policies) {

@@ -48,7 +48,9 @@ impl DamageWatch {
         }
         let storage = storages(session).await?.into_iter().find(|storage| storage.repository == self.repository);
         let has_copies = storage.as_ref().is_some_and(|storage| !storage.copies().is_empty());
-        for _ in 0..if has_copies { POLLS } else { 0 } {
+        // Without a copy, there is no repair to wait for.
+        let polls = if has_copies { POLLS } else { 0 };
+        for _ in 0..polls {
             session.env().clock.sleep(POLL_INTERVAL).await;
             count = self.count(session, counts_known).await?;
             if count == 0 {

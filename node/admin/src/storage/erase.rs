@@ -118,6 +118,7 @@ impl<'a> StorageEraser<'a> {
             waive_delay(self.session, copy).await?;
         }
         let pruned = self.prune_until_done(measured, client).await;
+        // The waivers are withdrawn even if the prune has failed.
         for copy in skipped {
             change_settings(self.session, copy, |settings| settings.with_waiver(None)).await?;
         }
@@ -130,12 +131,9 @@ impl<'a> StorageEraser<'a> {
         if let Some(reason) = obstacle(&usage_of(&state, client), only_others_run) {
             return Ok(Pruned::Partly(reason));
         }
-        let mut all_domains = state.domains.iter().filter_map(|domain| domain.usage.as_ref());
-        Ok(if all_domains.all(|usage| obstacle(usage, false).is_none()) {
-            Pruned::Everything
-        } else {
-            Pruned::ForClient
-        })
+        let mut usages = state.domains.iter().filter_map(|domain| domain.usage.as_ref());
+        let are_all_domains_pruned = usages.all(|usage| obstacle(usage, false).is_none());
+        Ok(if are_all_domains_pruned { Pruned::Everything } else { Pruned::ForClient })
     }
 
     /// Prunes and empties the trash in turn, because a full disk can repack only into the space that it has freed.
@@ -149,7 +147,9 @@ impl<'a> StorageEraser<'a> {
             let has_deleted = prune::work_between(&state, &after).objects > 0;
             state = after;
             let finished = prune::check_finished(&state, 0);
-            if let Some(trash) = self.trash.as_ref().filter(|_| has_deleted || finished.is_ok()) {
+            if let Some(trash) = &self.trash
+                && (has_deleted || finished.is_ok())
+            {
                 trash.empty().await?;
             }
 

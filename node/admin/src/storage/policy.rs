@@ -63,7 +63,8 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
         }
     };
     // A wildcard in either would widen the policy.
-    if !s3::is_bucket(&bucket) || !prefix.is_empty() && !is_path(&prefix) {
+    let is_valid_prefix = prefix.is_empty() || is_path(&prefix);
+    if !s3::is_bucket(&bucket) || !is_valid_prefix {
         return Err(CliError::usage(format!("{bucket:?} with the prefix {prefix:?} is not a storage's location"))
             .hint("Give the bucket's name alone to --bucket, and a path such as home/laptops to --prefix."));
     }

@@ -158,7 +158,8 @@ pub(super) async fn follow(
             };
             if is_due {
                 say(&format!("{}: {activity}{count}", domain.name));
-                if domain.wait.is_some_and(|wait| wait.until.is_none() && wait.backups > 0) {
+                let waits_for_backups = domain.wait.is_some_and(|wait| wait.until.is_none() && wait.backups > 0);
+                if waits_for_backups {
                     say(STUCK_BACKUPS);
                 }
                 printed.insert(domain.domain, (activity, now));
@@ -240,7 +241,8 @@ pub(super) async fn run_once(
     session.operator.order_prune(repository, PruneAction::Run(options)).await?;
     let is_busy = |domain: &DomainPruning| {
         let has_failed = domain.progress.as_ref().is_some_and(|progress| progress.error.is_some());
-        domain.is_pruning && !has_failed && domain.wait.is_none_or(|wait| wait.until.is_none())
+        let waits_a_day = domain.wait.is_some_and(|wait| wait.until.is_some());
+        domain.is_pruning && !has_failed && !waits_a_day
     };
     follow(session, repository, output, is_busy).await
 }
@@ -406,7 +408,9 @@ fn domain_text(domain: &DomainPruning, done: PruneTotals) -> String {
         let verb = if domain.is_pruning { "downloads" } else { "downloaded" };
         text += &format!(" Repacking {verb} about {}.", human::bytes(repack_download(done.bytes_copied)));
     }
-    if let Some(usage) = domain.usage.as_ref().filter(|_| !domain.is_pruning) {
+    if let Some(usage) = &domain.usage
+        && !domain.is_pruning
+    {
         text += &format!(" It stores {}.", human::bytes(usage.stored));
         let freeable = (usage.freeable, "can be freed by another run".to_owned());
         for (bytes, why) in usage::remaining(usage).into_iter().chain([freeable]).filter(|(bytes, _)| *bytes > 0) {

@@ -74,7 +74,9 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         let next = format!("Next, restore files with --from-storage, or run {}.", command!("nuthatch cluster rebuild"));
         return undelete_in(&storage, &credential, &args, &next, output).await;
     }
-    if options.bucket.is_some() || !options.prefix.is_empty() || options.region.is_some() || options.ca_file.is_some() {
+    let has_address_options =
+        options.bucket.is_some() || !options.prefix.is_empty() || options.region.is_some() || options.ca_file.is_some();
+    if has_address_options {
         return Err(CliError::usage("--bucket, --prefix, --region and --ca-file need --endpoint"));
     }
     let credential = read_credential(&options.credential)?;

@@ -139,7 +139,8 @@ pub(super) async fn measure(
 ) -> Result<StoragePruning, CliError> {
     session.operator.order_prune(repository, PruneAction::Measure(options)).await?;
     let storage = follow(session, repository, output, |domain| domain.is_measuring).await?;
-    if let Some((name, error)) = storage.domains.iter().find_map(|it| Some((&it.name, it.measure_error.as_ref()?))) {
+    let failure = storage.domains.iter().find_map(|domain| Some((&domain.name, domain.measure_error.as_ref()?)));
+    if let Some((name, error)) = failure {
         return Err(CliError::invalid(format!("the domain {name:?} could not be measured: {error}")));
     }
     Ok(storage)

@@ -35,7 +35,10 @@ impl SampleHistory {
 
     /// Prepends a month in which the space grows with each backup, from half of the first real figure.
     pub(super) fn with_usage(&self, real: Vec<UsageSample>) -> Vec<UsageSample> {
-        let Some(first) = real.first().filter(|_| !self.0.is_empty()) else { return real };
+        if self.0.is_empty() {
+            return real;
+        }
+        let Some(first) = real.first() else { return real };
         let backups_until = |age: u32| -> u64 {
             self.0.values().map(|days| u64::from((days_with('x', days) >> age).count_ones())).sum()
         };

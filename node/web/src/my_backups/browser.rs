@@ -60,8 +60,13 @@ impl RedirectFile {
     /// Creates the file in the temporary directory. On Linux it tries the home directory first, because a browser in a
     /// Snap can read neither `/tmp` nor hidden directories.
     fn create(link: &str) -> io::Result<Self> {
-        let at_home = os::home_dir().filter(|_| cfg!(target_os = "linux")).map(|home| Self::create_in(home, link));
-        at_home.and_then(Result::ok).map_or_else(|| Self::create_in(std::env::temp_dir(), link), Ok)
+        if cfg!(target_os = "linux")
+            && let Some(home) = os::home_dir()
+            && let Ok(file) = Self::create_in(home, link)
+        {
+            return Ok(file);
+        }
+        Self::create_in(std::env::temp_dir(), link)
     }
 
     fn create_in(directory: PathBuf, link: &str) -> io::Result<Self> {
@@ -109,6 +114,7 @@ pub(crate) async fn open_until_idle(server: &Server) -> Result<(), CliError> {
     drop(file);
 
     while !is_idle() {
+        // The server must not end while a restore runs, even if its page is closed.
         if server.is_restoring() {
             server.last_use.touch();
         }

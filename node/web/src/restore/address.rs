@@ -87,7 +87,8 @@ pub(super) fn stored_path(bytes: &[u8]) -> &Path {
 /// root.
 pub(super) fn copy_name(path: &Path) -> Option<&Path> {
     let name = path.file_name()?.as_bytes();
-    let drive = repo::drive_directory(name).filter(|_| path.parent() == Some(Path::new("/")));
+    let is_top_level = path.parent() == Some(Path::new("/"));
+    let drive = if is_top_level { repo::drive_directory(name) } else { None };
     Some(stored_path(drive.unwrap_or(name)))
 }
 

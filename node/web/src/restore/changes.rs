@@ -266,6 +266,8 @@ pub(super) async fn show(
 async fn folder_of(state: &State, snapshot: &ListedSnapshot, sources: &[&Path]) -> Result<PathBuf, PageError> {
     let path = common_ancestor(sources);
     let item = state.item(&Address::new(&snapshot.record.id, &path)).await?;
-    let parent = path.parent().filter(|_| !display::is_folder(&item.entry));
-    Ok(parent.unwrap_or(&path).to_path_buf())
+    if display::is_folder(&item.entry) {
+        return Ok(path);
+    }
+    Ok(path.parent().unwrap_or(&path).to_path_buf())
 }

@@ -102,7 +102,7 @@ impl Changes {
     }
 
     /// The number of replaced paths that the page does not name.
-    fn unlisted(&self) -> u64 {
+    fn unlisted_replaced(&self) -> u64 {
         self.replaced - self.replaced_paths.len() as u64
     }
 
@@ -245,7 +245,7 @@ mod tests {
                 changes.record(RestoreAction::Replaced, Path::new(&number.to_string()));
             }
             changes.record(RestoreAction::Replaced, Path::new(last));
-            assert_eq!(changes.unlisted(), 1);
+            assert_eq!(changes.unlisted_replaced(), 1);
             changes.digest()
         };
         assert_ne!(ending_with("/a"), ending_with("/b"));

@@ -111,7 +111,10 @@ fn failed(path: &Path, error: &RepoError) -> io::Error {
 /// The start of a range of the form `bytes=N-`. Other ranges get the whole file, as HTTP allows.
 fn resume_offset(request: &HeaderMap, tag: &str) -> Option<u64> {
     let is_same_file = request.get(header::IF_RANGE).is_none_or(|wanted| wanted.as_bytes() == tag.as_bytes());
-    let range = request.get(header::RANGE).filter(|_| is_same_file)?.to_str().ok()?;
+    if !is_same_file {
+        return None;
+    }
+    let range = request.get(header::RANGE)?.to_str().ok()?;
     range.strip_prefix("bytes=")?.strip_suffix('-')?.parse().ok()
 }
 

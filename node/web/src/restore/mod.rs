@@ -307,7 +307,7 @@ impl State {
         Frame {
             machine: self.machine.clone(),
             is_own_files: self.is_own_files,
-            order_to: newest.filter(|_| !node_host::is_in_own_image()),
+            order_to: if node_host::is_in_own_image() { None } else { newest },
             pattern: String::new(),
             has_focus: false,
             running: self.jobs.running(),

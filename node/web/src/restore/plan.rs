@@ -27,7 +27,7 @@ pub(super) struct Plan {
     pub(super) requests: Vec<RestoreRequest>,
     /// The parts that the other jobs supply, and those that are not restored.
     pub(super) notices: Vec<Notice>,
-    /// Whether nothing that other jobs hold is left out.
+    /// Whether nothing that other jobs have is left out.
     pub(super) is_whole: bool,
     /// The path that the entry will have, or the folder in which the ticked entries will be.
     pub(super) destination: PathBuf,
@@ -55,11 +55,13 @@ impl Plan {
         let Placement { source, paths, target, destination, unwritable } =
             if in_place { over_original(item)? } else { into_new_folder(state, item).await? };
 
-        let (overwrite, mode) = match in_place {
-            true if includes_folder(item) => (Overwrite::IfChanged, Some("if-changed")),
+        let (overwrite, mode) = if !in_place {
+            (Overwrite::Refuse, None)
+        } else if includes_folder(item) {
+            (Overwrite::IfChanged, Some("if-changed"))
+        } else {
             // A few files are cheap to compare, which finds damage that has left their sizes and times unchanged.
-            true => (Overwrite::Always, Some("always")),
-            false => (Overwrite::Refuse, None),
+            (Overwrite::Always, Some("always"))
         };
         let command_for = |snapshot: &SnapshotId, paths: &[PathBuf], mode: Option<&str>| {
             let mut command = page.client_command("restore").arg(address::argument(snapshot, &source)).arg(&target);

@@ -51,16 +51,15 @@ impl Preview {
             Ok(start) => start,
             Err(error) => return Self { error: Some(error), ..Self::default() },
         };
+        let is_cut = len > start.len() as u64;
         match picture_type(&start) {
             Some(_) if len > PICTURE_BYTES_MAX => {
                 remark("This picture is too large for a preview. Download it instead.")
             }
             Some(_) => Self { is_picture: true, ..Self::default() },
-            None => match decode_text(&start, len > start.len() as u64) {
+            None => match decode_text(&start, is_cut) {
                 None => remark("There is no preview for this type of file. Download it to open it."),
-                text if len > start.len() as u64 => {
-                    Self { text, ..remark("This is the start of the file. Download it to read on.") }
-                }
+                text if is_cut => Self { text, ..remark("This is the start of the file. Download it to read on.") },
                 text => Self { text, ..Self::default() },
             },
         }
@@ -113,7 +112,8 @@ fn decode_text(start: &[u8], is_cut: bool) -> Option<String> {
     };
     // About one in eight random bytes is a control character. Logs have escape sequences.
     let controls = text.chars().filter(|c| c.is_control() && !c.is_whitespace() && *c != '\x1b').count();
-    (!text.contains('\0') && controls * 32 <= start.len()).then(|| text.trim_start_matches('\u{feff}').to_owned())
+    let is_text = !text.contains('\0') && controls * 32 <= start.len();
+    is_text.then(|| text.trim_start_matches('\u{feff}').to_owned())
 }
 
 /// Like browsers, this reads Latin-1 as Windows-1252, which has punctuation in place of the second control range.

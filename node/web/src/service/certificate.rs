@@ -33,7 +33,8 @@ pub(super) fn given(certificate: &Path, key: &Path) -> Result<Zeroizing<String>,
 pub(super) fn unless_present(directory: &Path, host: &str) -> Result<Option<Zeroizing<String>>, CliError> {
     let heading = format!("{SELF_SIGNED}{host}\n");
     let present = input::read_file(&directory.join(FILE));
-    if present.is_ok_and(|text| text.starts_with(&heading) || !text.starts_with(SELF_SIGNED)) {
+    let is_kept = present.is_ok_and(|text| text.starts_with(&heading) || !text.starts_with(SELF_SIGNED));
+    if is_kept {
         return acceptor(directory).map(|_| None);
     }
     let issue = || -> Result<String, rcgen::Error> {

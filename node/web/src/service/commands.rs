@@ -243,7 +243,8 @@ async fn init(args: InitArgs, output: Output) -> Result<(), CliError> {
             session.home.open_root_key(&passphrase)?;
             root = Some(passphrase);
         }
-        if args.household || file.is_some() || !new.directory.join(login_file::FILE).exists() {
+        let needs_password = args.household || file.is_some() || !new.directory.join(login_file::FILE).exists();
+        if needs_password {
             new.password = Some(new_password(file)?);
         }
         if let Some(root) = root {

@@ -135,9 +135,14 @@ impl Gate {
     /// itself has written. Otherwise it is the peer's address.
     pub(super) fn address(&self, request: &Request) -> IpAddr {
         let peer = request.extensions().get::<ConnectInfo<SocketAddr>>().map(|peer| peer.0.ip().to_canonical());
-        let header = request.headers().get_all("x-forwarded-for").iter().next_back();
-        let forwarded = header.and_then(|it| it.to_str().ok()?.rsplit(',').next()?.trim().parse::<IpAddr>().ok());
-        forwarded.filter(|_| self.settings.behind_proxy).or(peer).unwrap_or(Ipv4Addr::UNSPECIFIED.into())
+        if self.settings.behind_proxy
+            && let Some(header) = request.headers().get_all("x-forwarded-for").iter().next_back()
+            && let Some(last_entry) = header.to_str().ok().and_then(|list| list.rsplit(',').next())
+            && let Ok(forwarded) = last_entry.trim().parse::<IpAddr>()
+        {
+            return forwarded;
+        }
+        peer.unwrap_or(Ipv4Addr::UNSPECIFIED.into())
     }
 
     fn check_source(&self, request: &Request) -> Result<(), PageError> {
@@ -167,9 +172,14 @@ impl Gate {
         // A session that has ended loses its unlocked admin key.
         self.keys.retain(|id| sessions.iter().any(|session| session.id() == id));
         let cookies = security::cookies(request.headers(), &self.cookie_name());
-        let Some(session) = sessions.iter().find(|session| cookies.iter().any(|it| session.has_cookie(it))) else {
-            let wanted = request.uri().path_and_query().filter(|_| request.method() == Method::GET);
-            return login_form(StatusCode::UNAUTHORIZED, wanted.map_or("/", |it| it.as_str()), "");
+        let session = sessions.iter().find(|session| cookies.iter().any(|cookie| session.has_cookie(cookie)));
+        let Some(session) = session else {
+            // The login ends with a redirect, which can repeat only a GET request.
+            let return_to = match request.uri().path_and_query() {
+                Some(path) if request.method() == Method::GET => path.as_str(),
+                _ => "/",
+            };
+            return login_form(StatusCode::UNAUTHORIZED, return_to, "");
         };
         if now >= session.used.plus_secs(USE_INTERVAL_SECS) {
             let address = self.address(&request);

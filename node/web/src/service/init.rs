@@ -131,9 +131,14 @@ impl NewService {
         let grant = self.admin.as_ref();
         let service = self.existing()?;
         if let Some(grant) = grant {
-            grant.check(self.password.as_ref().filter(|_| !self.is_household))?;
+            // A household's one password both signs in and unlocks.
+            let distinct_password = if self.is_household { None } else { self.password.as_ref() };
+            grant.check(distinct_password)?;
         }
-        if let Some(unlock) = grant.and_then(|grant| grant.unlock.as_ref()).filter(|_| self.password.is_none()) {
+        // If the password stays, only its stored hash can show whether the new passphrase equals it.
+        if let Some(unlock) = grant.and_then(|grant| grant.unlock.as_ref())
+            && self.password.is_none()
+        {
             let logins = LoginFile::new(super::open_directory(&self.directory)?, &self.directory);
             if logins.read()?.password.matches(unlock)? {
                 return Err(admin_key::same_as_password());
@@ -201,8 +206,8 @@ impl NewService {
         let admin_name = Box::pin(plan.apply(admin, &home, &person.name)).await?;
         let household = self.is_household || (keeps_key && household::is_household(directory));
         let disk = DataDir::open(directory).map_err(unwritable)?;
-        if household { disk.replace(household::MARKER, b"") } else { disk.remove(household::MARKER) }
-            .map_err(unwritable)?;
+        let marked = if household { disk.replace(household::MARKER, b"") } else { disk.remove(household::MARKER) };
+        marked.map_err(unwritable)?;
         Ok(Prepared {
             url: settings.url.to_string(),
             listen: settings.socket().to_string(),
@@ -212,7 +217,7 @@ impl NewService {
             household,
             other_admins: admin_key::of_other_services(&keyset, &person.name),
             name: person.name,
-            fingerprint: certificate::fingerprint(directory).filter(|_| settings.uses_tls()),
+            fingerprint: if settings.uses_tls() { certificate::fingerprint(directory) } else { None },
             service: directory == Path::new(SYSTEM_DIRECTORY) && start_unit().await?,
         })
     }
@@ -223,7 +228,8 @@ impl NewService {
         let people = admin.operator.people().await?;
         let present = people.iter().find(|person| person.key == key);
         let had_role = !admin.operator.records(vec![Subject::Person(key)]).await?.is_empty();
-        if had_role && present.is_none() && self.may_order.is_none() {
+        let was_removed = had_role && present.is_none();
+        if was_removed && self.may_order.is_none() {
             return Err(CliError::invalid("the role of this service was removed")
                 .hint("To give it back, add --role. If its key may have been stolen, delete its directory first."));
         }

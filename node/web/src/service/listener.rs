@@ -40,7 +40,7 @@ const CONNECTIONS_MAX: usize = 256;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// A renewed certificate is in use after this time, without a restart.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(60);
-/// The pause after `accept` fails for lack of resources.
+/// The delay after `accept` fails for lack of resources.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// The first byte that a TLS client sends.
 const TLS_HANDSHAKE: u8 = 0x16;

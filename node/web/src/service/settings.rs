@@ -154,7 +154,10 @@ impl Settings {
 
     /// Refuses plain HTTP on a network, whether before the proxy or behind it.
     pub(super) fn check(&self) -> Result<(), CliError> {
-        let Some((exposed, cure)) = self.plain_http().filter(|_| !self.allow_http) else { return Ok(()) };
+        if self.allow_http {
+            return Ok(());
+        }
+        let Some((exposed, cure)) = self.plain_http() else { return Ok(()) };
         Err(CliError::usage(format!("the password would cross the network to {exposed} in plain HTTP")).hint(format!(
             "{cure}. If that network is private, as in a VPN, give {} --allow-http.",
             command!("nuthatch web init")

@@ -106,7 +106,7 @@ impl Gate {
 
         let cookies = security::cookies(&parts.headers, &self.unlock_cookie_name());
         let unlocked = self.keys.find(session_id, &cookies);
-        if let Some(unlocked) = unlocked.as_ref().filter(|_| is_allowed) {
+        if is_allowed && let Some(unlocked) = &unlocked {
             let response = unlocked.answer(Buffered { parts: parts.clone(), body: body.clone() }).await;
             let is_withdrawn = response.status() == StatusCode::FORBIDDEN && !self.has_admin_key();
             if !is_withdrawn {
@@ -121,7 +121,8 @@ impl Gate {
         let session = unlocked.map_or(notices, |unlocked| unlocked.session);
         let request = Request::from_parts(parts.clone(), Body::from(body.clone()));
         let response = security::run_page(self.site.clone(), session.clone(), request, next).await;
-        if response.status() == StatusCode::FORBIDDEN && is_allowed && self.has_admin_key() {
+        let would_unlocking_help = response.status() == StatusCode::FORBIDDEN && is_allowed && self.has_admin_key();
+        if would_unlocking_help {
             let page = Page::new(self.site.clone(), session, "/unlock");
             return self.ask_for_passphrase(page, session_id, Buffered { parts, body });
         }
@@ -148,17 +149,17 @@ impl Gate {
     async fn encrypted_key(&self) -> Result<EncryptedKeyFile, PageError> {
         let file = self.fleet.session.home.service_key()?;
         let is_admin = self.fleet.check_admin_key().await?;
-        let Some(file) = file.filter(|_| is_admin) else {
-            let init = if self.fleet.is_household {
-                command!("nuthatch web init {} --household", self.settings.url)
-            } else {
-                command!("nuthatch web init {} --role admin", self.settings.url)
-            };
-            let hint = format!("To give it one, run {init}.");
-            return Err(CliError::denied("this service has no admin key").hint(hint).into());
+        if is_admin && let Some(file) = file {
+            self.settings.check_for_unlocking()?;
+            return Ok(file);
+        }
+        let init = if self.fleet.is_household {
+            command!("nuthatch web init {} --household", self.settings.url)
+        } else {
+            command!("nuthatch web init {} --role admin", self.settings.url)
         };
-        self.settings.check_for_unlocking()?;
-        Ok(file)
+        let hint = format!("To give it one, run {init}.");
+        Err(CliError::denied("this service has no admin key").hint(hint).into())
     }
 
     /// Returns the pages with the admin key, or `None` if the passphrase is wrong.

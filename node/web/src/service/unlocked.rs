@@ -42,7 +42,10 @@ const WAITING_FOR: Duration = Duration::from_secs(15 * 60);
 
 /// The time from the passphrase to the lock. A debug build can shorten it, because tests cannot wait five minutes.
 pub(super) fn unlocked_for() -> Duration {
-    let for_tests = std::env::var("NUTHATCH_TEST_UNLOCK_SECS").ok().filter(|_| cfg!(debug_assertions));
+    if !cfg!(debug_assertions) {
+        return UNLOCKED_FOR;
+    }
+    let for_tests = std::env::var("NUTHATCH_TEST_UNLOCK_SECS").ok();
     for_tests.and_then(|secs| secs.parse().ok()).map_or(UNLOCKED_FOR, Duration::from_secs)
 }
 
@@ -177,6 +180,7 @@ async fn drop_key(entries: Weak<Entries>, fleet: Arc<Fleet>, locks_at: Instant, 
         lock(&entries).retain(|_, entry| Instant::now() < entry.locks_at);
     }
     let unused = async {
+        // Each request that is under way has a reference of its own.
         while Arc::strong_count(&fleet) > 1 {
             fleet.session.env().clock.sleep(FINISH_POLL).await;
         }

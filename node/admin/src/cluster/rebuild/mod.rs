@@ -246,7 +246,9 @@ pub async fn carry_out(
         .rebuild(env, candidates, root, (*admin_seed, &home.admin_name()?), trust)
         .await
         .map_err(|failure| CliError::from(failure).hint("Run the same command again to resume."))?;
-    copy.iter().try_for_each(|copy| home.put_root_key(&copy.encrypted))?;
+    if let Some(copy) = copy {
+        home.put_root_key(&copy.encrypted)?;
+    }
     home.save_cluster(&remains.keyset.1.name, &rebuilt.trust)?;
     Ok(rebuilt)
 }

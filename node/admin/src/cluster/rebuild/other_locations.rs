@@ -14,10 +14,12 @@ pub fn refuse_stale(remains: &Remains, flag: &str) -> Result<(), CliError> {
     // A copy is preferred, because the old primary may be in an attacker's hands.
     let Some(newest) = newer.max_by_key(|other| (!other.was_primary, other.newer)) else { return Ok(()) };
     let name = &newest.location.storage.name;
-    let remote = newest.location.settings.remote().filter(|_| flag == "--from");
-    let options = if let Some(address) = remote {
+    let takes_directory = flag == "--from";
+    let options = if let Some(address) = newest.location.settings.remote()
+        && takes_directory
+    {
         format!("--from {}", word(&address))
-    } else if flag == "--from" && newest.location.settings.is_removable {
+    } else if takes_directory && newest.location.settings.is_removable {
         "--from and its mount point".to_owned()
     } else {
         format!(

@@ -218,6 +218,7 @@ struct Node<'a> {
 
 fn nodes(status: &Status) -> Vec<Node<'_>> {
     let answers = &status.answers;
+    // Each list of answers has the order of the roster.
     let answers = answers.inspections.iter().zip(&answers.supported_versions).zip(&answers.examinations);
     let all = status.roster.nodes.iter().zip(answers);
     all.map(|((node, status), ((inspection, supported), examination))| Node {

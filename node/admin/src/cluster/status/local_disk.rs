@@ -39,7 +39,11 @@ pub(super) fn explain_outages(issues: &mut ClusterIssues, storages: &[Storage], 
 /// instead.
 fn looks_unmounted(directory: &Path) -> bool {
     let is_missing = matches!(directory.join("buckets").try_exists(), Ok(false));
-    is_missing && !directory.ancestors().find(|path| path.exists()).is_some_and(is_mount_point)
+    if !is_missing {
+        return false;
+    }
+    let nearest_existing = directory.ancestors().find(|path| path.exists());
+    !nearest_existing.is_some_and(is_mount_point)
 }
 
 #[cfg(target_os = "linux")]

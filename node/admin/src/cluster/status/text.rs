@@ -90,7 +90,8 @@ pub(super) fn issues(
     if !verbose && serious().any(|issue| !issue.details.is_empty()) {
         lines.push(FOLD_HINT.into());
     }
-    if cluster_issues.verdict(coverage) == Verdict::Healthy && coverage.is_some_and(|coverage| coverage.total == 0) {
+    let has_no_machines = coverage.is_some_and(|coverage| coverage.total == 0);
+    if cluster_issues.verdict(coverage) == Verdict::Healthy && has_no_machines {
         lines.insert(
             0,
             format!(

@@ -270,14 +270,16 @@ impl NewCopy {
                 .hint("A copy needs another bucket, at best at another provider."));
         }
         // An adopted copy at the same address keeps its CA, unless a new one is given.
-        if let Some(earlier) = earlier.as_ref().filter(|it| it.storage.endpoint == copy.endpoint)
+        if let Some(earlier) = &earlier
+            && earlier.storage.endpoint == copy.endpoint
             && copy.ca_certificates.is_empty()
         {
             copy.ca_certificates.clone_from(&earlier.storage.ca_certificates);
         }
         let credential = keys.prepare(&mut copy, &options, output).await?;
-        let settings = earlier.map(|earlier| earlier.settings).filter(|settings| settings.remote().is_none());
-        let settings = settings.unwrap_or_default().with_write_cache(false);
+        // An adopted copy keeps its settings, unless it was on a remote.
+        let kept_settings = earlier.map(|earlier| earlier.settings).filter(|settings| settings.remote().is_none());
+        let settings = kept_settings.unwrap_or_default().with_write_cache(false);
         Box::pin(self.test_and_submit(session, &storage, (copy, credential), settings, output)).await
     }
 
@@ -334,7 +336,9 @@ impl NewCopy {
         let findings = probe::adapt(session.env(), &mut copy, &credential).await.map_err(|error| {
             error.hint("Check the address, and that the credential may put, get and list. Nothing was added.")
         })?;
-        if let Some(broken) = findings.iter().find(|it| it.check == "read_after_write" && it.verdict == Verdict::Bad) {
+        let loses_writes =
+            |finding: &&ProbeResult| finding.check == "read_after_write" && finding.verdict == Verdict::Bad;
+        if let Some(broken) = findings.iter().find(loses_writes) {
             return Err(CliError::denied(format!("{} {} Nothing was added.", broken.found, broken.follows)));
         }
         // If the locations on the printed sheet are unknown, this call records the current ones. It must come before

@@ -53,14 +53,17 @@ impl Disk {
         }
         // The mount point is the highest ancestor on the same device.
         let mount_point = path.ancestors().take_while(|above| device(above) == device(&path)).last().unwrap_or(&path);
-        if !options.any_dir && (mount_point != path || path.parent().is_none()) {
+        let is_mounted_disk = mount_point == path && path.parent().is_some();
+        if !options.any_dir && !is_mounted_disk {
             return Err(CliError::invalid(format!("no disk is mounted at {shown}"))
                 .hint("Mount the disk, and give its mount point. To use this directory all the same, add --any-dir."));
         }
         let configs = [PathBuf::from(STORAGE_CONFIG), home.join("server.toml")];
-        let mut served = configs.iter().filter_map(|config| Some(Settings::load(config).ok()?.storage?.dir));
+        let primaries = configs.iter().filter_map(|config| Some(Settings::load(config).ok()?.storage?.dir));
         let disk = Self { directory: path.join(SUBDIRECTORY), mount_point: mount_point.into(), remote: None, options };
-        served.try_for_each(|primary| disk.refuse_same_disk(&primary))?;
+        for primary in primaries {
+            disk.refuse_same_disk(&primary)?;
+        }
         Ok(disk)
     }
 
@@ -103,12 +106,14 @@ impl Disk {
         let address = self.remote.as_ref().map(|remote| remote.address.to_string());
         let shown = address.clone().unwrap_or_else(|| self.directory.display().to_string());
         let place = if address.is_some() { "directory" } else { "disk" };
-        let found = text_file::read_bytes(&self.marker_file(), limits::MARKER_BYTES_MAX as u64).ok();
-        if found.is_some_and(|bytes| marker::decode(&bytes).is_ok_and(|found| found != storage.repository)) {
+        let marker_bytes = text_file::read_bytes(&self.marker_file(), limits::MARKER_BYTES_MAX as u64).ok();
+        let stored_repository = marker_bytes.and_then(|bytes| marker::decode(&bytes).ok());
+        if stored_repository.is_some_and(|repository| repository != storage.repository) {
             return Err(CliError::invalid(format!("{shown} holds another repository")).hint(format!(
                 "Choose another {place}, or delete that directory if you no longer need those backups."
             )));
         }
+        // Each disk has a CA of its own, which shows whether it is a location already.
         let ca = read_ca_certificates(&Access::of(&self.directory).ca_file()).ok();
         let mut others = storage.locations().into_iter().filter(|location| location.storage.name != name);
         let Some(same) = others.find(|location| Some(&location.storage.ca_certificates) == ca.as_ref()) else {

@@ -41,7 +41,7 @@ pub(super) const SYSTEM_CONFIGS: &str = "/etc/nuthatch";
 /// The file in the data directory by which the storage recognizes its disk, and its name while another disk is adopted.
 const DISK_ID: &str = "storage-id";
 const FORMER_DISK_ID: &str = "storage-id.former";
-/// The checks of whether a service listens yet, and the pause between them.
+/// The checks of whether a service listens yet, and the interval between them.
 const START_POLLS: u32 = 300;
 const START_PAUSE: Duration = Duration::from_millis(100);
 
@@ -76,10 +76,8 @@ impl DiskService {
     pub fn find(home: &Path, copy: &Location) -> Option<Self> {
         let port = port_of(copy)?;
         let configs = [home, Path::new(SYSTEM_CONFIGS)].map(|directory| config_path(directory, port));
-        configs
-            .into_iter()
-            .filter_map(|config| Self::load(config).ok())
-            .find(|it| it.endpoint() == copy.storage.endpoint)
+        let mut services = configs.into_iter().filter_map(|config| Self::load(config).ok());
+        services.find(|service| service.endpoint() == copy.storage.endpoint)
     }
 
     /// Prepares a service for the disk. It reuses the `earlier` one if it can, so that the copy keeps its port.
@@ -157,10 +155,11 @@ impl DiskService {
 
     /// Starts the units of a remote again, unless they have been removed. It does not wait for a remote that is down.
     pub async fn resume_remote(&self) -> Result<(), CliError> {
-        match self.units().filter(|_| self.role.remote.is_some() && self.config.exists()) {
-            Some(units) => units.start_in_background().await,
-            None => Ok(()),
+        let Some(units) = self.units() else { return Ok(()) };
+        if self.role.remote.is_none() || !self.config.exists() {
+            return Ok(());
         }
+        units.start_in_background().await
     }
 
     /// Creates the disk's directory and writes the configuration.
@@ -223,7 +222,7 @@ impl DiskService {
         if self.has_unit() {
             return Some(format!("`journalctl -u nuthatch-remote@{}` has its errors.", self.role.listen.port()));
         }
-        let remote = self.remote().filter(|_| self.mount.is_some())?;
+        let (Some(remote), Some(_)) = (self.remote(), &self.mount) else { return None };
         Some(format!("Its last error was: {}.", Login(remote).mount_error()?))
     }
 
@@ -365,7 +364,9 @@ fn own_address(session: &OperatorSession) -> Option<String> {
     let mut all = trust.addresses.iter().flat_map(|list| addresses::each(list));
     all.find_map(|address| {
         let peer = address.to_socket_addrs().ok()?.next()?;
-        if UdpSocket::bind((peer.ip(), 0)).is_ok() {
+        // Only an address of this machine can be bound.
+        let runs_here = UdpSocket::bind((peer.ip(), 0)).is_ok();
+        if runs_here {
             return Some(address.rsplit_once(':')?.0.trim_matches(['[', ']']).to_owned());
         }
         // Connecting a UDP socket only chooses a route, and sends nothing.
@@ -385,7 +386,8 @@ fn choose_port(disk: &Disk, host: &str, configs: &Path, used: &[String]) -> Resu
     let usable = |port: u16| match DiskService::load(config_path(configs, port)) {
         _ if used.contains(&endpoint(host, port)) => None,
         Ok(existing) => {
-            (existing.role.dir == disk.directory && !used.contains(&existing.endpoint())).then(|| (ip, port).into())
+            let is_interrupted_add = existing.role.dir == disk.directory && !used.contains(&existing.endpoint());
+            is_interrupted_add.then(|| (ip, port).into())
         }
         Err(_) => node_host::sockets::tcp_listener((ip, port).into()).and_then(|listener| listener.local_addr()).ok(),
     };

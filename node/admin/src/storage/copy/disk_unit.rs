@@ -76,7 +76,7 @@ impl Units {
         }
         text += &format!("[Service]\nUser={uid}\nGroup={gid}\nBindPaths=\"{path}\"\n");
         if self.mount.is_some() {
-            // With this pause the unit never reaches systemd's start limit, so it outlasts any outage of the remote.
+            // With this delay the unit never reaches systemd's start limit, so it outlasts any outage of the remote.
             text += "RestartSec=1min\n";
         }
         text + &format!("\n[Install]\nWantedBy={}\n", mount.as_deref().unwrap_or("multi-user.target"))

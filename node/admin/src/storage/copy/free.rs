@@ -217,6 +217,7 @@ impl Freeing<'_> {
             let round = follow(self.session, self.copy, CopyRequest { prune: true, read: false }, self.output).await;
             let after = self.state().await?;
             let is_full = after.answer.is_some_and(|error| is_copy_full(&self.copy.storage.name, &error));
+            // A full copy fails its round, but its sweep may still have made space for the next one.
             let complete = if is_full { round.ok() } else { Some(round?) };
 
             let new_sweep = after.sweep.filter(|sweep| Some(sweep) != previous_sweep.as_ref());

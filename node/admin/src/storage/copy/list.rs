@@ -165,7 +165,8 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
         for storage in &storages {
             report.primaries.push(object(storage, &storage.primary, now));
             report.copies.extend(storage.copies.iter().map(|copy| object(storage, copy, now)));
-            sections.extend([&storage.primary].into_iter().chain(&storage.copies).map(|it| section(storage, it, now)));
+            sections.push(section(storage, &storage.primary, now));
+            sections.extend(storage.copies.iter().map(|copy| section(storage, copy, now)));
         }
         if report.copies.is_empty() {
             sections.push(format!(
@@ -185,7 +186,7 @@ fn object(storage: &StorageCopies, location: &LocationStatus, now: UnixMillis) -
         name: location.name.clone(),
         storage: storage.name.clone(),
         url: location.url.clone(),
-        age_seconds: age_secs(location, now).filter(|_| is_copy),
+        age_seconds: if is_copy { age_secs(location, now) } else { None },
         late: is_copy && is_late(location, now),
         settings: SettingsJson::new(&location.settings),
         state: StateJson::new(&location.state, &location.settings),

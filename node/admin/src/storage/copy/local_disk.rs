@@ -15,7 +15,7 @@ use protocol::record::Location;
 #[cfg(target_os = "linux")]
 use super::{disk_identity, disk_service::DiskService};
 
-/// The pause between two logins that test a remote during a round.
+/// The interval between two logins that test a remote during a round.
 #[cfg(target_os = "linux")]
 const WATCH_PAUSE: std::time::Duration = std::time::Duration::from_secs(60);
 
@@ -57,9 +57,9 @@ impl LocalDisk {
             // A running storage has checked its directory, and accessing a hung mount would block.
             if !service.is_listening() {
                 let mounted = service.mount_remote().await;
-                if let Err(error) =
-                    mounted.and_then(|()| disk_identity::check_remote(service.directory(), location, &address))
-                {
+                let checked =
+                    mounted.and_then(|()| disk_identity::check_remote(service.directory(), location, &address));
+                if let Err(error) = checked {
                     return Err(Box::pin(disk.explain(error)).await);
                 }
             }
@@ -68,7 +68,8 @@ impl LocalDisk {
 
         let known = node_session::storage::storages(session).await?;
         // The advice for a copy does not apply to a disk that was promoted.
-        if known.iter().all(|storage| storage.primary().storage.name != location.storage.name) {
+        let is_primary = known.iter().any(|storage| storage.primary().storage.name == location.storage.name);
+        if !is_primary {
             disk_identity::check(service.directory(), location, &known)?;
         }
         // The user may have mounted it with other options since the last round.
@@ -105,7 +106,9 @@ impl LocalDisk {
         let Some(service) = &mut self.service else { return work.await };
         let name = &self.location.storage.name;
         // A new mount tests the login, but that of a running storage may have lost its remote long ago.
-        if let Some(remote) = service.remote().filter(|_| service.is_listening()) {
+        if let Some(remote) = service.remote()
+            && service.is_listening()
+        {
             let adopt = remote::adopt_command(name, &remote.address.to_string());
             Box::pin(Login(remote).check(&adopt)).await?;
         }

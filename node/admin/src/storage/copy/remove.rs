@@ -61,7 +61,8 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
         }
         // A promotion gives both locations the same date.
         let round = session.operator.location_state(storage.repository, copy.slot).await?.round;
-        if copy.since == primary.since && round.is_none_or(|round| round.ended < copy.since) {
+        let was_primary = copy.since == primary.since;
+        if was_primary && round.is_none_or(|round| round.ended < copy.since) {
             output.note(&format!(
                 "Warning: No round has finished since {name:?} was the primary, so it may have backups that are \
                  nowhere else. While it is a copy, {} fetches them.",

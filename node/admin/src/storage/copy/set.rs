@@ -196,7 +196,9 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
             settings: SettingsJson::new(&settings),
             locks: trial.as_ref().map(TrialJson::new),
         };
-        if let Some(trial) = trial.filter(|_| renewed_since.is_none())
+        // Only the start of the renewal needs a confirmation of its cost.
+        if let Some(trial) = trial
+            && renewed_since.is_none()
             && !choose::decided(output, args.yes, &locks::preview(&args.name, &trial), &report)
         {
             return Ok(());

@@ -258,11 +258,14 @@ async fn prune_fully(
         *state = after;
         freed += done.bytes_freed();
 
-        let Some(trash) = trash.filter(|_| done.objects > 0) else {
-            prune::check_finished(state, freed)?;
-            return Ok(freed);
+        match trash {
+            Some(trash) if done.objects > 0 => trash.empty().await?,
+            // Another run helps only if emptying the trash gives it more space to repack into.
+            _ => {
+                prune::check_finished(state, freed)?;
+                return Ok(freed);
+            }
         };
-        trash.empty().await?;
 
         let is_finished = prune::check_finished(state, freed).is_ok();
         if is_finished && !plan::is_prune_worthwhile(state) {

@@ -200,7 +200,7 @@ async fn save_if_reachable(fleet: &Fleet, target: &Target) -> Result<Vec<Prose>,
 }
 
 /// Sends a test message to a target that was just saved, and returns the warnings. If an orchestrator does not know the
-/// target yet, the test is repeated once after a pause.
+/// target yet, the test is repeated once after a delay.
 async fn test_new(fleet: &Fleet, name: &str) -> Result<Vec<Prose>, PageError> {
     let mut tested = Tested::send(&fleet.session, name).await?;
     if tested.results.iter().any(|(_, sent)| sent.as_ref().is_err_and(|failure| failure.code == Code::NotFound)) {
@@ -215,7 +215,8 @@ async fn test_new(fleet: &Fleet, name: &str) -> Result<Vec<Prose>, PageError> {
 fn notes(tested: &Tested) -> Result<Vec<Prose>, PageError> {
     let failures = tested.results.iter().filter_map(|(node, sent)| Some((&node.name, &sent.as_ref().err()?.message)));
     let failures: Vec<_> = failures.collect();
-    if let Some((_, why)) = failures.first().filter(|_| failures.len() == tested.results.len()) {
+    let have_all_failed = failures.len() == tested.results.len();
+    if have_all_failed && let Some((_, why)) = failures.first() {
         return Err(CliError::invalid(format!("the test message was not delivered: {why}")).into());
     }
     let failed = failures.iter().map(|(node, why)| format!("Warning: the orchestrator {node} could not send: {why}"));

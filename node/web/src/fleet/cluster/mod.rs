@@ -52,18 +52,14 @@ pub(super) async fn check(fleet: &Fleet) -> Result<(Survey, Vec<Storage>), PageE
     if read(fleet.session.operator.keyset()).await.is_err_and(|error| error.is_temporary()) {
         return Err(CliError::retry("no orchestrator answers").hint(UNREACHABLE_HINT).into());
     }
-    let checked = read_within(CHECK_TIMEOUT, Box::pin(status::check_cluster(&fleet.session))).await?;
+    let (survey, storages) = read_within(CHECK_TIMEOUT, Box::pin(status::check_cluster(&fleet.session))).await?;
     // To the checks, orchestrators that refuse to answer would look like orchestrators that are down.
-    if checked
-        .0
-        .roster
-        .nodes
-        .iter()
-        .all(|(_, status)| status.as_ref().is_err_and(|failure| failure.code == Code::Denied))
-    {
+    let mut statuses = survey.roster.nodes.iter().map(|(_, status)| status);
+    let have_all_refused = statuses.all(|status| status.as_ref().is_err_and(|failure| failure.code == Code::Denied));
+    if have_all_refused {
         return Err(CliError::denied("only admins, operators and viewers can see the orchestrators").into());
     }
-    Ok(checked)
+    Ok((survey, storages))
 }
 
 #[derive(Template)]

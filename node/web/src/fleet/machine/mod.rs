@@ -217,13 +217,11 @@ fn details(machine: &Machine<'_>, domain: Option<String>, knows_connection: bool
     let health = &machine.health;
     let state = Some(summary::state(client)).filter(|state| knows_connection || *state != "offline");
     let report = health.report.as_ref();
+    let failed_backup = report.and_then(|(_, report)| report.backup).filter(|run| run.failed.is_some());
     let rows = [
         ("State", state.map(label)),
         ("Last report", report.map(|(at, _)| human::time(*at))),
-        (
-            "Last failure",
-            report.and_then(|(_, it)| it.backup).filter(|run| run.failed.is_some()).map(|run| label(&outcome(run))),
-        ),
+        ("Last failure", failed_backup.map(|run| label(&outcome(run)))),
         ("System", summary::system(client)),
         ("Version", report.map(|(_, report)| report.agent.clone())),
         ("Late after", health.overdue_secs.map(|seconds| human::roughly(seconds.saturating_mul(1000)))),

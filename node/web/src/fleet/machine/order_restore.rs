@@ -116,7 +116,9 @@ pub(crate) async fn show(
     Query(form): Query<RestoreForm>,
 ) -> Result<Response, PageError> {
     let machine = Chosen::find(&fleet, &wanted).await?;
-    if page.is_own_machine(machine.id) || (page.offers_changes() && machine.is_households_server(&fleet).await) {
+    let can_show_files =
+        page.is_own_machine(machine.id) || (page.offers_changes() && machine.is_households_server(&fleet).await);
+    if can_show_files {
         let files = with_query("/restore", &[("snapshot", &form.snapshot)]);
         return Ok(Redirect::to(&format!("{}{files}", page.base)).into_response());
     }

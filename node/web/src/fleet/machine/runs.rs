@@ -83,7 +83,7 @@ impl RunRow {
             added: or_dash(record.bytes_stored.map(human::bytes)),
             badge: Badge::new(tone, outcome_name(listed)),
             explanation: explanation(listed).map(|text| label(&text)),
-            messages: listed.number.filter(|_| has_messages(listed)),
+            messages: if has_messages(listed) { listed.number } else { None },
         }
     }
 }
@@ -124,8 +124,12 @@ impl Runs {
             }
         }
 
-        (!runs.is_empty()).then(|| Self {
-            errors_href: (page.may_order() && !client.revoked).then(|| format!("{}/fleet/{id}/errors", page.base)),
+        if runs.is_empty() {
+            return None;
+        }
+        let may_ask_for_errors = page.may_order() && !client.revoked;
+        Some(Self {
+            errors_href: may_ask_for_errors.then(|| format!("{}/fleet/{id}/errors", page.base)),
             shows_jobs: jobs.iter().any(Option::is_some),
             charts,
             recent,

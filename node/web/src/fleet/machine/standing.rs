@@ -31,14 +31,14 @@ pub(crate) struct Facts {
     pub(crate) tags: Vec<String>,
     pub(crate) badge: Badge,
     pub(crate) is_silenced: bool,
-    pub(crate) last: Moment,
-    pub(crate) next: Moment,
+    pub(crate) last_good: Moment,
+    pub(crate) next_run: Moment,
     /// The backup that is running or waiting.
     pub(crate) current: Option<CurrentBackup>,
     /// The age of the newest snapshot in a copy, if the cluster has one.
-    pub(crate) copied: Option<Moment>,
+    pub(crate) newest_copied: Option<Moment>,
     /// The age of the last passed check.
-    pub(crate) checked: Moment,
+    pub(crate) last_check: Moment,
     /// The share of the data that it read.
     pub(crate) check_share: Option<String>,
     pub(crate) size: String,
@@ -102,11 +102,11 @@ impl<'a> Machine<'a> {
             tags: self.health.tags.iter().map(|tag| shown(tag)).collect(),
             badge: self.badge(),
             is_silenced: verdict.is_silenced,
-            last: Moment::or(verdict.last_good.time(), now, verdict.last_good.placeholder("never")),
-            next: self.next_backup(now),
+            last_good: Moment::or(verdict.last_good.time(), now, verdict.last_good.placeholder("never")),
+            next_run: self.next_backup(now),
             current: self.current_backup(now),
-            copied: self.health.newest_copied().map(|at| Moment::or(at, now, "not yet")),
-            checked: Moment::or(last_check.as_ref().map(|it| it.at), now, check::placeholder(self.client)),
+            newest_copied: self.health.newest_copied().map(|at| Moment::or(at, now, "not yet")),
+            last_check: Moment::or(last_check.as_ref().map(|it| it.at), now, check::placeholder(self.client)),
             check_share: last_check.as_ref().and_then(check::share_text),
             size: activity.map_or_else(|| "–".into(), |activity| human::bytes(activity.bytes)),
             strip: activity

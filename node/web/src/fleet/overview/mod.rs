@@ -224,7 +224,7 @@ impl Overview {
             command: page.operator_command("token create"),
             storages: storages.iter().map(|storage| StorageCards::new(storage, now)).collect(),
             is_short: rows.len() == clients.len() && rows.len() <= SHORT_LIST_MAX,
-            has_copies: rows.iter().any(|row| row.copied.is_some()),
+            has_copies: rows.iter().any(|row| row.newest_copied.is_some()),
             page,
             selection,
             headline,

@@ -142,7 +142,10 @@ impl Subject {
         let names = Names::new(&fleet.session);
         let selector = names.parse(form.get("who").map_or("cluster", |who| who.trim())).await?;
         let path = form.get("path").filter(|path| !path.is_empty()).map(|path| policy::normalize_path(path));
-        path.as_deref().map(absolute).transpose()?;
+        if let Some(path) = &path {
+            // This only refuses a path that is relative or has `..`.
+            absolute(path)?;
+        }
         let job = form.get("job").map(|job| job.trim()).filter(|job| !job.is_empty());
         let job: JobName = job
             .map(node_session::options::value_parsers::job_name)
@@ -243,10 +246,12 @@ impl Subject {
         let resolved = self.layers.layers.of_job(&self.job).resolve_at(protocol::path::Path::new(&path));
         let mut groups: Vec<Group> = Vec::new();
         for field in FIELDS {
-            if let Some((anchor, title, _)) = GROUPS.into_iter().find(|group| group.2 == field.name) {
+            if let Some((anchor, title, _)) = GROUPS.into_iter().find(|(.., first_field)| *first_field == field.name) {
                 groups.push(Group { anchor, title, rows: Vec::new() });
             }
-            if let Some(group) = groups.last_mut().filter(|_| self.allows(field)) {
+            if let Some(group) = groups.last_mut()
+                && self.allows(field)
+            {
                 group.rows.push(self.row(field, &resolved, form));
             }
         }

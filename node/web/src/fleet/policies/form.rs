@@ -108,7 +108,8 @@ pub(super) fn merge(form: &mut Submitted, stored: &Layer, path: Option<&str>) ->
             continue;
         };
         let present = Inputs::of(setting(stored, path, field));
-        if typed.digest() == *was {
+        let is_unedited = typed.digest() == *was;
+        if is_unedited {
             form.retain(|input, _| input.split_once('.').is_none_or(|(_, name)| name != field.name));
         } else if present.digest() != *was && present != typed {
             let words = present.words(field).join(" ");

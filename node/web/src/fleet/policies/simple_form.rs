@@ -100,10 +100,12 @@ impl SettingsPage {
         let present = resolve(policies, &machine, &job);
         let was = Settings::of(&present);
         let is_named = !is_new && !job.is_main();
+        // A job that outlasts its removal from the machine's own policy is defined by another policy too.
+        let is_removable = is_named && !job_names(&amended(policies, &machine, &job, None), &machine).contains(&job);
         Ok(Self {
             job: if is_new { typed_name.to_owned() } else { job.to_string() },
             is_new,
-            is_removable: is_named && !job_names(&amended(policies, &machine, &job, None), &machine).contains(&job),
+            is_removable,
             typed: was.clone(),
             plans: was.plans(&present),
             was,
@@ -225,9 +227,8 @@ async fn change(
         let text = format!("Saved the settings of {}.", machine.name);
         return Ok(saved(page, &machine.path(""), text, &outcome, command));
     }
-    let before = in_words(&resolve(policies, machine, &job));
+    let before = if edited.is_new { Vec::new() } else { in_words(&resolve(policies, machine, &job)) };
     let after = if clears { Vec::new() } else { in_words(&resolve(&apply(policies)?, machine, &job)) };
-    let before = if edited.is_new { Vec::new() } else { before };
     let only_in = |lines: &[String], other: &[String]| -> Vec<String> {
         lines.iter().filter(|line| !other.contains(line)).cloned().collect()
     };

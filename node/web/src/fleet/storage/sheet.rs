@@ -100,10 +100,13 @@ pub(crate) async fn confirm(
 /// The data directory of the machine, if it is the one that serves the page.
 async fn own_data_dir(fleet: &Fleet, page: &Page, wanted: &str) -> Result<PathBuf, PageError> {
     let machine = Chosen::find(fleet, wanted).await?;
-    fleet.data_dir.clone().filter(|_| page.is_own_machine(machine.id)).ok_or_else(|| {
-        let refusal = CliError::denied("only the machine itself has its recovery kit");
-        refusal.hint("Print it there with the command `key export`.").into()
-    })
+    if let Some(data_dir) = &fleet.data_dir
+        && page.is_own_machine(machine.id)
+    {
+        return Ok(data_dir.clone());
+    }
+    let refusal = CliError::denied("only the machine itself has its recovery kit");
+    Err(refusal.hint("Print it there with the command `key export`.").into())
 }
 
 pub(crate) async fn show_kit(
