@@ -140,11 +140,11 @@ fn lacks_kit(client: &ClientStatus) -> bool {
 }
 
 /// Returns "a, b and 3 others", or `None` if there are no names.
-fn names(all: Vec<&str>) -> Option<String> {
+fn names(names: Vec<&str>) -> Option<String> {
     // A backtick in a name would mark it as a command.
-    let mut parts: Vec<String> = all.iter().take(NAMED_MAX).map(|name| text::safe(name).replace('`', "'")).collect();
-    if all.len() > NAMED_MAX {
-        parts.push(human::counted((all.len() - NAMED_MAX) as u64, "other"));
+    let mut parts: Vec<String> = names.iter().take(NAMED_MAX).map(|name| text::safe(name).replace('`', "'")).collect();
+    if names.len() > NAMED_MAX {
+        parts.push(human::counted((names.len() - NAMED_MAX) as u64, "other"));
     }
     let last = parts.pop()?;
     Some(if parts.is_empty() { last } else { format!("{} and {last}", parts.join(", ")) })

@@ -35,9 +35,11 @@ pub enum Command {
 /// Runs an `orchestrator` subcommand.
 pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
     match command {
-        Command::Add(args) => OperatorSession::with(&args.home, async |it| add(it, &args, output).await).await?,
+        Command::Add(args) => {
+            OperatorSession::with(&args.home, async |session| add(session, &args, output).await).await?
+        }
         Command::Remove(args) => {
-            OperatorSession::with(&args.change.home, async |it| remove(it, &args, output).await).await?
+            OperatorSession::with(&args.change.home, async |session| remove(session, &args, output).await).await?
         }
         Command::List(args) => list(args, output).await?,
     }
@@ -315,10 +317,10 @@ async fn list(args: ListArgs, output: Output) -> Result<(), CliError> {
 }
 
 /// An orchestrator's state, for a table.
-pub fn state(node: &Orchestrator, status: &Result<NodeStatus, Failure>, votes: bool) -> &'static str {
+pub fn state(node: &Orchestrator, status: &Result<NodeStatus, Failure>, is_voter: bool) -> &'static str {
     match status {
         Err(_) => "unreachable",
-        Ok(_) if !votes => "catching up",
+        Ok(_) if !is_voter => "catching up",
         Ok(status) if status.leader == Some(node.voter) => "leader",
         Ok(status) if status.leader.is_none() => "no quorum",
         Ok(_) => "follower",

@@ -138,18 +138,25 @@ struct Removed<'a> {
 
 async fn remove(args: RemoveArgs, output: Output) -> Result<(), CliError> {
     let person = OperatorSession::with(&args.home, async |session| {
-        let all = session.operator.people().await?;
-        let list = "nuthatch person list";
-        let person = choose::choose(&all, &args.person, "person", list, |it| &it.name, |it| it.key.to_string())?;
+        let people = session.operator.people().await?;
+        let list_command = "nuthatch person list";
+        let person = choose::choose(
+            &people,
+            &args.person,
+            "person",
+            list_command,
+            |person| &person.name,
+            |person| person.key.to_string(),
+        )?;
         session.operator.submit(vec![Payload::Person(Person { role: None, ..person.clone() })]).await?;
         let (_, keyset) = session.operator.keyset().await?;
         // A web service has a role, and may also have an admin key under this name.
-        let admin = format!("{}-admin", person.name);
-        if keyset.admins.iter().any(|known| known.name == admin) {
-            let quoted = text::word(&admin);
+        let admin_name = format!("{}-admin", person.name);
+        if keyset.admins.iter().any(|listed| listed.name == admin_name) {
+            let quoted = text::word(&admin_name);
             output.note(&format!(
                 "Note: The admin key {quoted} stays valid until {}.",
-                command!("nuthatch admin remove {}", admin)
+                command!("nuthatch admin remove {}", admin_name)
             ));
         }
         Ok(person.clone())
@@ -177,14 +184,18 @@ struct Listing<'a> {
 }
 
 async fn list(args: ListArgs, output: Output) -> Result<(), CliError> {
-    let mut all = OperatorSession::with(&args.home, async |session| Ok(session.operator.people().await?)).await?;
-    all.sort_by(|one, other| one.name.cmp(&other.name));
-    output.result(Listing { people: all.iter().map(Listed::of).collect() }, || {
-        if all.is_empty() {
+    let mut people = OperatorSession::with(&args.home, async |session| Ok(session.operator.people().await?)).await?;
+    people.sort_by(|one, other| one.name.cmp(&other.name));
+    output.result(Listing { people: people.iter().map(Listed::of).collect() }, || {
+        if people.is_empty() {
             return format!("Nobody has a role. To see the admins, run {}.", command!("nuthatch admin list"));
         }
         let mut rows = vec![["NAME", "KEY", "ROLE", "EXPIRES"].map(String::from).to_vec()];
-        rows.extend(all.iter().map(|it| vec![it.name.clone(), it.key.short(), role(it), human::time(it.expires)]));
+        rows.extend(
+            people
+                .iter()
+                .map(|person| vec![person.name.clone(), person.key.short(), role(person), human::time(person.expires)]),
+        );
         human::columns(&rows, &[])
     });
     Ok(())

@@ -77,16 +77,16 @@ impl CommandLine {
 
     /// Adds an option with a value.
     pub(super) fn option(mut self, flag: &str, value: impl AsRef<OsStr>) -> Self {
-        let joint = if value.as_ref().as_bytes().starts_with(b"-") { '=' } else { ' ' };
-        self.options.push(format!("{flag}{joint}{}", path_word(value.as_ref())));
+        let separator = if value.as_ref().as_bytes().starts_with(b"-") { '=' } else { ' ' };
+        self.options.push(format!("{flag}{separator}{}", path_word(value.as_ref())));
         self
     }
 
     /// Appends a second command, which runs if this one succeeds.
     pub(super) fn then(self, next: Self) -> Self {
         // Windows PowerShell has no `&&`, so there the second command always runs.
-        let joint = if cfg!(windows) { "" } else { " &&" };
-        Self { earlier: format!("{}{joint}\n{}", self.text(), next.earlier), ..next }
+        let separator = if cfg!(windows) { "" } else { " &&" };
+        Self { earlier: format!("{}{separator}\n{}", self.text(), next.earlier), ..next }
     }
 
     /// The command as an alternative to a button or a form. A household's page leaves it out.

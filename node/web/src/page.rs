@@ -86,7 +86,7 @@ pub(super) struct Notice {
     pub(super) text: String,
     pub(super) command: CommandLine,
     /// A new token, which is kept only until it has been shown.
-    pub(super) token: Option<NewToken>,
+    pub(super) token: Option<NoticeToken>,
     /// Warnings and next steps.
     pub(super) notes: Vec<Prose>,
     /// The effects of a policy change.
@@ -94,7 +94,7 @@ pub(super) struct Notice {
 }
 
 /// The text of a token that was just created.
-pub(super) enum NewToken {
+pub(super) enum NoticeToken {
     Enrollment(String),
     Recovery(String),
 }
@@ -224,16 +224,16 @@ impl Page {
     }
 
     pub(super) fn tabs(&self) -> Vec<Tab> {
-        let is_full = self.sees_cluster() && !self.is_household();
-        let all = [
+        let shows_all_sections = self.sees_cluster() && !self.is_household();
+        let sections = [
             ("fleet", "Machines", self.site.cluster.is_some()),
             ("alerts", "Alerts", self.sees_cluster()),
-            ("report", "Report", is_full),
+            ("report", "Report", shows_all_sections),
             ("storage", "Storage", self.sees_cluster()),
-            ("policies", "Policies", is_full),
-            ("tokens", "Tokens", is_full),
+            ("policies", "Policies", shows_all_sections),
+            ("tokens", "Tokens", shows_all_sections),
             ("orchestrators", "Orchestrators", self.sees_cluster() && !self.site.has_one_orchestrator.load(Relaxed)),
-            ("audit", "Audit log", is_full && (self.is_admin() || self.session.locks_at.is_some())),
+            ("audit", "Audit log", shows_all_sections && (self.is_admin() || self.session.locks_at.is_some())),
             ("my-backups", "My backups", self.site.has_my_backups),
             ("restore", "Restore", self.site.has_restore),
         ];
@@ -242,7 +242,7 @@ impl Page {
             label,
             is_current: self.path.starts_with(section),
         };
-        all.into_iter().filter(|(_, _, is_shown)| *is_shown).map(tab).collect()
+        sections.into_iter().filter(|(_, _, is_shown)| *is_shown).map(tab).collect()
     }
 
     /// Starts the command line of an operator's command, such as `order backup`.

@@ -141,7 +141,7 @@ fn signed_out(title: &'static str) -> PageError {
 
 /// All values of a cookie. Servers on other ports can set cookies of the same name, so each must be tried.
 pub(super) fn cookies(headers: &HeaderMap, name: &str) -> Vec<String> {
-    let pairs = headers.get_all(header::COOKIE).iter().flat_map(|it| it.as_bytes().split(|byte| *byte == b';'));
+    let pairs = headers.get_all(header::COOKIE).iter().flat_map(|value| value.as_bytes().split(|byte| *byte == b';'));
     let values = pairs.filter_map(|pair| str::from_utf8(pair).ok()?.trim().strip_prefix(name)?.strip_prefix('='));
     values.map(str::to_owned).collect()
 }
@@ -172,11 +172,11 @@ fn check_source(method: &Method, headers: &HeaderMap) -> Result<(), PageError> {
     check_origin(method, headers, &format!("http://{host}"))
 }
 
-/// Refuses requests that an origin other than `own` started.
-pub(super) fn check_origin(method: &Method, headers: &HeaderMap, own: &str) -> Result<(), PageError> {
+/// Refuses requests that an origin other than `own_origin` started.
+pub(super) fn check_origin(method: &Method, headers: &HeaderMap, own_origin: &str) -> Result<(), PageError> {
     let text = |name: &str| header_text(headers, name);
     let only_reads = matches!(*method, Method::GET | Method::HEAD);
-    let has_own_origin = text("origin").map_or(only_reads, |origin| origin == own);
+    let has_own_origin = text("origin").map_or(only_reads, |origin| origin == own_origin);
     // Images, scripts and frames are requested without `Origin`. Other sites may only link to a page.
     let has_own_site = matches!(text("sec-fetch-site"), None | Some("same-origin" | "none"))
         || (only_reads && text("sec-fetch-dest") == Some("document"));

@@ -75,27 +75,27 @@ struct Created<'a> {
 }
 
 async fn create(args: CreateArgs, output: Output) -> Result<(), CliError> {
-    let path = args.home.path()?;
-    let real = operator_env(&path).await?;
+    let home_path = args.home.path()?;
+    let real_env = operator_env(&home_path).await?;
     let create_key = || -> Result<PublicKey, CliError> {
-        let home = Home::of(real.env());
+        let home = Home::of(real_env.env());
         let _guard = home.lock()?;
         home.check_vacant()?;
-        home.protect(&path)?;
-        let seed = home.create_admin_key(&args.name, &*real.env().rng)?;
+        home.protect(&home_path)?;
+        let seed = home.create_admin_key(&args.name, &*real_env.env().rng)?;
         home.save_cluster("cluster", &Trust::new(args.root, 0, args.orchestrators.clone()))?;
         Ok(Signer::from_seed(&seed).public())
     };
-    let created = create_key();
-    real.close().await;
-    let key = created?;
-    output.result(Created { name: &args.name, key: key.to_string(), home: &path }, || {
+    let key_result = create_key();
+    real_env.close().await;
+    let key = key_result?;
+    output.result(Created { name: &args.name, key: key.to_string(), home: &home_path }, || {
         format!(
             "Created a key for {} in {}.\n\
              To make this person an admin, the holder of the root key runs: {}\n\
              To give them a role instead, an admin runs: {}",
             text::safe(&args.name),
-            path.display(),
+            home_path.display(),
             command!("nuthatch admin add {} {}", args.name, key).as_written().line(),
             command!("nuthatch person add {} {} --role viewer", args.name, key).as_written().line()
         )
@@ -171,13 +171,18 @@ struct Listed<'a> {
 }
 
 async fn list(args: ListArgs, output: Output) -> Result<(), CliError> {
-    let ((number, keyset), me, Trust { root, later_root, .. }) = OperatorSession::with(&args.home, async |session| {
-        Ok((session.operator.keyset().await?, session.operator.key(), session.operator.trust()))
-    })
-    .await?;
-    let admins = keyset.admins.iter().map(|it| Listed { name: &it.name, key: it.key.to_string(), me: it.key == me });
+    let ((keyset_number, keyset), own_key, Trust { root, later_root, .. }) =
+        OperatorSession::with(&args.home, async |session| {
+            Ok((session.operator.keyset().await?, session.operator.key(), session.operator.trust()))
+        })
+        .await?;
+    let admins = keyset.admins.iter().map(|admin| Listed {
+        name: &admin.name,
+        key: admin.key.to_string(),
+        me: admin.key == own_key,
+    });
     let listing = Listing {
-        keyset: number,
+        keyset: keyset_number,
         root: root.to_string(),
         later_root: later_root.map(|key| key.to_string()),
         admins: admins.collect(),
@@ -185,11 +190,12 @@ async fn list(args: ListArgs, output: Output) -> Result<(), CliError> {
     output.result(listing, || {
         let mut rows = vec![["NAME", "KEY", ""].map(String::from).to_vec()];
         rows.extend(keyset.admins.iter().map(|admin| {
-            let me = if admin.key == me { "this directory" } else { "" };
-            vec![admin.name.clone(), admin.key.to_string(), me.to_owned()]
+            let own_key = if admin.key == own_key { "this directory" } else { "" };
+            vec![admin.name.clone(), admin.key.to_string(), own_key.to_owned()]
         }));
-        let later = later_root.map(|key| format!("\nThat key still identifies the cluster. It was replaced by: {key}"));
-        format!("{}\n\nRoot key: {root}{}", human::columns(&rows, &[]), later.unwrap_or_default())
+        let replacement_line =
+            later_root.map(|key| format!("\nThat key still identifies the cluster. It was replaced by: {key}"));
+        format!("{}\n\nRoot key: {root}{}", human::columns(&rows, &[]), replacement_line.unwrap_or_default())
     });
     Ok(())
 }

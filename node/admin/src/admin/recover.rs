@@ -55,22 +55,22 @@ struct Report<'a> {
 }
 
 pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
-    let path = args.home.path()?;
+    let home_path = args.home.path()?;
     let passphrase = args.root.passphrase()?;
-    let real = operator_env(&path).await?;
-    let home = Home::of(real.env());
+    let real_env = operator_env(&home_path).await?;
+    let home = Home::of(real_env.env());
     // An existing key is kept, so that an interrupted run can be repeated.
     let had_key = home.admin().is_ok();
-    let copy = home.lock().map_err(CliError::from).and_then(|_guard| {
-        let copy = RootCopy::open(&home, &args.root_key, &passphrase, &args.orchestrators)?;
-        copy.create_home(real.env(), &path, &args.name).map(|()| copy)
+    let root_copy = home.lock().map_err(CliError::from).and_then(|_guard| {
+        let root_copy = RootCopy::open(&home, &args.root_key, &passphrase, &args.orchestrators)?;
+        root_copy.create_home(real_env.env(), &home_path, &args.name).map(|()| root_copy)
     });
-    real.close().await;
-    let RootCopy { root, encrypted, .. } = copy?;
+    real_env.close().await;
+    let RootCopy { root, encrypted: encrypted_root, .. } = root_copy?;
     let (changed, keyset) = OperatorSession::with(&args.home, async |session| {
         let _guard = session.home.lock()?;
         let changed = session.operator.regain(&args.name, &root).await.map_err(again)?;
-        session.home.put_root_key(&encrypted)?;
+        session.home.put_root_key(&encrypted_root)?;
         let (_, keyset) = session.operator.keyset().await?;
         session.home.save_cluster(&keyset.name, &session.operator.trust())?;
         Ok((changed, keyset))
@@ -81,30 +81,32 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
     if admin.name != args.name {
         let message = format!(
             "{} already has the key of the admin {}, so no admin {} was created",
-            path.display(),
+            home_path.display(),
             text::safe(&admin.name),
             text::safe(&args.name)
         );
         return Err(CliError::invalid(message).hint(how_to_replace));
     }
 
-    let others: Vec<&str> = keyset.admins.iter().filter(|it| it.key != admin.key).map(|it| &*it.name).collect();
-    let report = Report { name: &admin.name, key: admin.key.to_string(), keyset: changed.keyset, others: &others };
+    let other_admins: Vec<&str> =
+        keyset.admins.iter().filter(|other| other.key != admin.key).map(|other| &*other.name).collect();
+    let report =
+        Report { name: &admin.name, key: admin.key.to_string(), keyset: changed.keyset, others: &other_admins };
     output.result(report, || {
         format!(
             "{} is now an admin of {:?} and all its domains. The keys are in {}.",
             text::safe(&admin.name),
             keyset.name,
-            path.display()
+            home_path.display()
         )
     });
     if had_key {
         output.note(&format!("The directory already had an admin key, which is unchanged. {how_to_replace}"));
     }
-    if !others.is_empty() {
+    if !other_admins.is_empty() {
         output.note(&format!(
             "Other admins: {}. Remove the one whose machine is lost with {}.",
-            text::safe(&others.join(", ")),
+            text::safe(&other_admins.join(", ")),
             command!("nuthatch admin remove NAME")
         ));
     }

@@ -87,25 +87,33 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
 async fn remove(session: &OperatorSession, args: &Args, output: Output) -> Result<(), CliError> {
     let _guard = session.home.lock()?;
     let (_, keyset) = session.operator.keyset().await?;
-    let list = "nuthatch admin list";
-    let admin = choose::choose(&keyset.admins, &args.admin, "admin", list, |it| &it.name, |it| it.key.to_string())?;
-    let leaving = session.operator.leaving(admin).await?;
-    let signed: Vec<&Record> = leaving.signed().collect();
-    let except = chosen(&signed, &args.except)?;
-    let reverted = if except.contains(&Subject::Policies) {
+    let list_command = "nuthatch admin list";
+    let admin = choose::choose(
+        &keyset.admins,
+        &args.admin,
+        "admin",
+        list_command,
+        |admin| &admin.name,
+        |admin| admin.key.to_string(),
+    )?;
+    let departure = session.operator.leaving(admin).await?;
+    let signed_records: Vec<&Record> = departure.signed().collect();
+    let excepted_subjects = chosen(&signed_records, &args.except)?;
+    let reverted = if excepted_subjects.contains(&Subject::Policies) {
         let is_dry = !args.change.yes;
-        Box::pin(preview_policies(session, &leaving, is_dry, output)).await
+        Box::pin(preview_policies(session, &departure, is_dry, output)).await
     } else {
         None
     };
     let policies = reverted.as_ref().map(Consequences::report);
 
-    let is_kept = |record: &Record| !except.contains(&record.subject());
-    let shown = signed.iter().map(|record| Signed { id: id(record), what: what(record), again: is_kept(record) });
-    let plan = Plan { name: &admin.name, key: admin.key.to_string(), signed: shown.collect(), policies };
-    let (kept, dropped): (Vec<&Record>, Vec<&Record>) = signed.into_iter().partition(|record| is_kept(record));
+    let is_kept = |record: &Record| !excepted_subjects.contains(&record.subject());
+    let records_json =
+        signed_records.iter().map(|record| Signed { id: id(record), what: what(record), again: is_kept(record) });
+    let plan = Plan { name: &admin.name, key: admin.key.to_string(), signed: records_json.collect(), policies };
+    let (kept, dropped): (Vec<&Record>, Vec<&Record>) = signed_records.into_iter().partition(|record| is_kept(record));
     let name = text::safe(&admin.name);
-    let would = describe_steps(&name, &kept, &dropped, |record| leaving.has_other(record.subject()));
+    let would = describe_steps(&name, &kept, &dropped, |record| departure.has_other(record.subject()));
     if !choose::decided(output, args.change.yes, &would, &plan) {
         if let Some(consequences) = &reverted {
             consequences.note(output);
@@ -116,8 +124,8 @@ async fn remove(session: &OperatorSession, args: &Args, output: Output) -> Resul
     // The admin may have signed more since the preview, so the result lists the records too.
     let kept_lines: String = kept.iter().take(SHOWN_MAX).map(|record| format!("\n  {}", listed(record))).collect();
     let root = args.change.root.unlock(session)?;
-    let leaving = leaving.again().await?;
-    let changed = leaving.remove(&except, &root).await.map_err(again)?;
+    let departure = departure.again().await?;
+    let changed = departure.remove(&excepted_subjects, &root).await.map_err(again)?;
     output.result(Report { acted: true, plan, keyset: changed.keyset, signed_again: changed.signed_again }, || {
         let records = human::counted(changed.signed_again as u64, "record");
         format!("Removed the admin {name}, and signed {records} again.{kept_lines}")
@@ -159,12 +167,12 @@ fn describe_steps(
 /// Previews the return to the policies that another admin has signed. A failure does not prevent the removal.
 async fn preview_policies(
     session: &OperatorSession,
-    leaving: &Leaving<'_>,
+    departure: &Leaving<'_>,
     is_dry: bool,
     output: Output,
 ) -> Option<Consequences> {
     let preview = async {
-        let (before, after) = leaving.reverted_policies().ok()?;
+        let (before, after) = departure.reverted_policies().ok()?;
         let amendment = Amendment::new(session, "", is_dry).await.ok()?;
         Some(amendment.preview(&before, &after).await)
     };
@@ -178,22 +186,23 @@ async fn preview_policies(
 /// Resolves the id prefixes of `--except` to the subjects that are not to be signed again. Each prefix must match
 /// exactly one id.
 fn chosen(signed: &[&Record], except: &[String]) -> Result<BTreeSet<Subject>, CliError> {
-    let mut chosen = BTreeSet::new();
-    for wanted in except {
-        let wanted = wanted.to_lowercase();
-        let may_be_prefix = wanted.len() >= 4;
-        let is_meant = |record: &&&Record| id(record) == wanted || (may_be_prefix && id(record).starts_with(&wanted));
-        let meant: Vec<&&Record> = signed.iter().filter(is_meant).collect();
-        let ids: BTreeSet<String> = meant.iter().map(|record| id(record)).collect();
+    let mut subjects = BTreeSet::new();
+    for prefix in except {
+        let prefix = prefix.to_lowercase();
+        let may_be_prefix = prefix.len() >= 4;
+        let matches_prefix =
+            |record: &&&Record| id(record) == prefix || (may_be_prefix && id(record).starts_with(&prefix));
+        let matching: Vec<&&Record> = signed.iter().filter(matches_prefix).collect();
+        let ids: BTreeSet<String> = matching.iter().map(|record| id(record)).collect();
         if ids.len() != 1 {
             let count = if ids.is_empty() { "no record" } else { "more than one record" };
             return Err(CliError::not_found(format!(
-                "{count} signed by this admin has the id prefix {wanted:?}: run without --except and --yes to list them"
+                "{count} signed by this admin has the id prefix {prefix:?}: run without --except and --yes to list them"
             )));
         }
-        chosen.extend(meant.into_iter().map(|record| record.subject()));
+        subjects.extend(matching.into_iter().map(|record| record.subject()));
     }
-    Ok(chosen)
+    Ok(subjects)
 }
 
 /// A record as the list shows it.
@@ -227,11 +236,13 @@ fn what(record: &Record) -> String {
         },
         Payload::ClientName(named) => format!("the name {} of a client", text::safe(&named.name)),
         Payload::Silence(silence) => format!("the silence of the alerts about client {}", silence.client.short()),
-        Payload::AcceptedImports(it) => format!("retention for the imported snapshots of client {}", it.client.short()),
-        Payload::ReleasedHolds(it) => format!("the release of the holds of client {}", it.client.short()),
+        Payload::AcceptedImports(payload) => {
+            format!("retention for the imported snapshots of client {}", payload.client.short())
+        }
+        Payload::ReleasedHolds(payload) => format!("the release of the holds of client {}", payload.client.short()),
         Payload::EscrowExport(_) => "the note of an export of escrowed keys".into(),
-        Payload::ClientRevocation(ended) => format!("the revocation of a client{}", because(&ended.reason)),
-        Payload::TokenRevocation(ended) => format!("the revocation of a token{}", because(&ended.reason)),
+        Payload::ClientRevocation(revocation) => format!("the revocation of a client{}", because(&revocation.reason)),
+        Payload::TokenRevocation(revocation) => format!("the revocation of a token{}", because(&revocation.reason)),
         Payload::AdminSecrets(secrets) => format!("the secrets of a domain, up to generation {}", secrets.generation),
         Payload::MemberSecrets(_) => "a domain's secrets for one member".into(),
         Payload::Secret(secret) => match secret.id {
@@ -242,7 +253,7 @@ fn what(record: &Record) -> String {
             format!("policy revision {}; see {}", index.number, command!("nuthatch policy history").as_written())
         }
         Payload::Target(target) => format!("the alert target {}", text::safe(&target.name)),
-        Payload::Person(it) => format!("{} as {}", text::safe(&it.name), person::role(it)),
+        Payload::Person(payload) => format!("{} as {}", text::safe(&payload.name), person::role(payload)),
         Payload::Keyset(_) | Payload::Address(_) | Payload::Policy(_) | Payload::Order(_) | Payload::Unknown(..) => {
             "another record".into()
         }

@@ -146,7 +146,7 @@ pub async fn save_target(session: &OperatorSession, target: &Target) -> Result<(
 
 pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
     let channel = channel(&args)?;
-    let to = notify::describe(&channel).map_err(CliError::usage)?;
+    let destination = notify::describe(&channel).map_err(CliError::usage)?;
     let severity = Severity::ALL.into_iter().find(|severity| severity.name() == args.severity).unwrap_or_default();
     let matcher = Matcher { kinds: args.kinds, severity, tags: args.tags, only_named: args.only_named };
     let certificates = args.ca_file.as_deref().map(|path| certificates(path, &channel)).transpose()?;
@@ -162,7 +162,7 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
         let name = text::safe(&target.name);
 
         format!(
-            "Saved the alert target {name}: {to}.\nTo test it, run: {}",
+            "Saved the alert target {name}: {destination}.\nTo test it, run: {}",
             command!("nuthatch alert test {}", target.name).line()
         )
     });

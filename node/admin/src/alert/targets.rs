@@ -66,22 +66,22 @@ struct ListReport {
 }
 
 pub async fn list(args: ListArgs, output: Output) -> Result<(), CliError> {
-    let mut all = OperatorSession::with(&args.home, fetch).await?;
-    all.sort_by(|one, other| one.name.cmp(&other.name));
-    output.result(ListReport { targets: all.iter().map(TargetReport::new).collect() }, || {
-        if all.is_empty() {
+    let mut targets = OperatorSession::with(&args.home, fetch).await?;
+    targets.sort_by(|one, other| one.name.cmp(&other.name));
+    output.result(ListReport { targets: targets.iter().map(TargetReport::new).collect() }, || {
+        if targets.is_empty() {
             return format!(
                 "There are no alert targets, so nobody is notified of failed or late backups.\nTo add one, see {}.",
                 command!("nuthatch alert add --help").as_written()
             );
         }
         let mut rows = vec![["NAME", "CHANNEL", "DESTINATION", "FILTER"].map(String::from).to_vec()];
-        for target in &all {
+        for target in &targets {
             let Target { name, channel, .. } = target;
             let Some(channel) = channel else { continue };
             let filter = if matches!(channel, Channel::Heartbeat { .. }) { "-".into() } else { filter_text(target) };
-            let to = notify::describe(channel).unwrap_or_else(|why| why);
-            rows.push([name, channel.kind(), &to, &filter].map(|cell| text::safe(cell).into()).to_vec());
+            let destination = notify::describe(channel).unwrap_or_else(|why| why);
+            rows.push([name, channel.kind(), &destination, &filter].map(|cell| text::safe(cell).into()).to_vec());
         }
         human::columns(&rows, &[])
     });
@@ -120,8 +120,9 @@ struct RemoveReport {
 
 /// Removes the target with this name, by replacing its record with one that has no channel.
 pub async fn remove_target(session: &OperatorSession, name: &str) -> Result<(), CliError> {
-    let all = fetch(session).await?;
-    let target = choose::choose(&all, name, "target", "nuthatch alert targets", |it| &it.name, |_| String::new())?;
+    let targets = fetch(session).await?;
+    let target =
+        choose::choose(&targets, name, "target", "nuthatch alert targets", |target| &target.name, |_| String::new())?;
     Ok(session.operator.submit(vec![Payload::Target(Target { channel: None, ..target.clone() })]).await?)
 }
 
@@ -190,14 +191,14 @@ impl Tested {
 }
 
 pub async fn test(args: TestArgs, output: Output) -> Result<Exit, CliError> {
-    let tested = OperatorSession::with(&args.home, async |session| Tested::send(session, &args.name).await).await?;
-    let warning = tested.warning();
-    let Tested { results, waiting } = tested;
-    let failure = results.iter().find_map(|(_, sent)| sent.clone().err());
-    let deliveries = results.into_iter().map(|(node, sent)| Delivery {
+    let outcome = OperatorSession::with(&args.home, async |session| Tested::send(session, &args.name).await).await?;
+    let warning = outcome.warning();
+    let Tested { results, waiting } = outcome;
+    let failure = results.iter().find_map(|(_, delivery)| delivery.clone().err());
+    let deliveries = results.into_iter().map(|(node, delivery)| Delivery {
         name: node.name,
-        sent: sent.is_ok(),
-        error: sent.err().map(|failure| failure.message),
+        sent: delivery.is_ok(),
+        error: delivery.err().map(|failure| failure.message),
     });
     let failure = failure.map(|failure| CliError::from(failure).json());
     let report = TestReport { failure, orchestrators: deliveries.collect(), waiting };

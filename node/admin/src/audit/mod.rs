@@ -93,10 +93,10 @@ impl Log {
         let cluster = ClusterId::of_root(&session.operator.trust().root);
         let keyset = session.operator.keyset().await?.1;
         let entries = session.operator.audit().await?;
-        let names = keyset.orchestrators.iter().map(|node| (node.id(), node.name.clone())).collect();
+        let orchestrator_names = keyset.orchestrators.iter().map(|node| (node.id(), node.name.clone())).collect();
         let labels = labels(session).await?;
         let revisions = granting_revisions(session, &labels).await?;
-        Ok(Self { cluster, names, labels, revisions, entries })
+        Ok(Self { cluster, names: orchestrator_names, labels, revisions, entries })
     }
 
     /// The log as people read it, with one entry for each upgrade of the cluster version.
@@ -117,7 +117,7 @@ impl Log {
             Act::Signed { subject, .. } => Some(*subject),
             _ => None,
         };
-        let mut seen = self.entries[..range.start].iter().filter_map(subject).collect();
+        let mut seen_subjects = self.entries[..range.start].iter().filter_map(subject).collect();
         let describe = |position: usize| {
             let entry = &self.entries[position];
             let history = History { cluster: &self.cluster, labels: &self.labels, earlier: &self.entries[..position] };
@@ -127,7 +127,7 @@ impl Log {
                 }
                 act => history.wording(act),
             };
-            Entry { wording, ..Entry::of(entry, &self.cluster, &self.names, &mut seen) }
+            Entry { wording, ..Entry::of(entry, &self.cluster, &self.names, &mut seen_subjects) }
         };
         range.map(describe).collect()
     }
@@ -140,10 +140,10 @@ impl Log {
             Some(Change { at: entry.entry.at, who, action, details })
         };
         let entries = self.describe(start..self.count());
-        let omitted = Change::intermediate_steps(self.entries.iter());
-        let is_listed = |entry: &AuditEntry| period.contains(entry.at) && !omitted.contains(&entry.number);
-        let kept = entries.iter().filter(|entry| is_listed(entry.entry)).filter_map(change);
-        Change::of_lost_entries(self.entries.iter(), period).into_iter().chain(kept).collect()
+        let intermediate_steps = Change::intermediate_steps(self.entries.iter());
+        let is_listed = |entry: &AuditEntry| period.contains(entry.at) && !intermediate_steps.contains(&entry.number);
+        let recorded_changes = entries.iter().filter(|entry| is_listed(entry.entry)).filter_map(change);
+        Change::of_lost_entries(self.entries.iter(), period).into_iter().chain(recorded_changes).collect()
     }
 
     /// The table's rows for a range of entries that is counted from the newest.
@@ -203,13 +203,13 @@ struct Entry<'a> {
 }
 
 impl<'a> Entry<'a> {
-    /// Describes an entry, and verifies its signature if the record is kept. `seen` holds the subjects of earlier
-    /// entries, which distinguishes a creation from a change, and gains this entry's subject.
+    /// Describes an entry, and verifies its signature if the record is kept. `seen_subjects` has the subjects of
+    /// earlier entries, which distinguishes a creation from a change, and gains this entry's subject.
     fn of(
         entry: &'a AuditEntry,
         cluster: &ClusterId,
-        names: &BTreeMap<NodeId, String>,
-        seen: &mut BTreeSet<Subject>,
+        orchestrator_names: &BTreeMap<NodeId, String>,
+        seen_subjects: &mut BTreeSet<Subject>,
     ) -> Self {
         let blank = Self { entry, who: String::new(), act: "", about: String::new(), verified: None, wording: None };
         match &entry.act {
@@ -217,7 +217,7 @@ impl<'a> Entry<'a> {
                 // The description comes from the signed bytes, because an orchestrator's summary could be false.
                 let opened = record.clone().map(|signed| Record::open(signed, cluster));
                 let verified = opened.as_ref().map(Result::is_ok);
-                let is_first = seen.insert(*subject);
+                let is_first = seen_subjects.insert(*subject);
                 let (act, about) = match opened {
                     Some(Ok(record)) => describe_record(&record, is_first),
                     _ => subject_only(subject),
@@ -225,7 +225,7 @@ impl<'a> Entry<'a> {
                 Self { who: name.clone(), act, about, verified, ..blank }
             }
             Act::Voters(voters) => {
-                let name = |node: &NodeId| names.get(node).cloned().unwrap_or_else(|| node.short());
+                let name = |node: &NodeId| orchestrator_names.get(node).cloned().unwrap_or_else(|| node.short());
                 let about = voters.iter().map(name).collect::<Vec<_>>().join(", ");
                 Self { who: "the log".into(), act: "voters are", about, ..blank }
             }
@@ -366,10 +366,12 @@ fn describe_record(record: &Record, is_first: bool) -> (&'static str, String) {
                 Some(recovery) => format!("to read the snapshots of {}", recovery.client.short()),
                 None => format!("for {}", human::counted(terms.uses.into(), "client")),
             };
-            let what = format!("{} ({}), {purpose}", terms.name, terms.token.short());
-            (if is_first { "token made" } else { "token changed" }, what)
+            let about = format!("{} ({}), {purpose}", terms.name, terms.token.short());
+            (if is_first { "token made" } else { "token changed" }, about)
         }
-        Payload::TokenRevocation(ended) => ("token revoked", format!("{}{}", ended.id.short(), because(&ended.reason))),
+        Payload::TokenRevocation(revocation) => {
+            ("token revoked", format!("{}{}", revocation.id.short(), because(&revocation.reason)))
+        }
         Payload::ClientName(named) => ("client renamed", format!("{} to {}", named.client.short(), named.name)),
         Payload::Silence(silence) if silence.until.0 == 0 => ("silence ended", silence.client.short()),
         Payload::Silence(silence) => (
@@ -381,8 +383,8 @@ fn describe_record(record: &Record, is_first: bool) -> (&'static str, String) {
             ("escrow used", export.client.map_or("all clients".into(), |client| client.short()))
         }
         Payload::ReleasedHolds(released) => ("holds released", released.client.short()),
-        Payload::ClientRevocation(ended) => {
-            ("client revoked", format!("{}{}", ended.id.short(), because(&ended.reason)))
+        Payload::ClientRevocation(revocation) => {
+            ("client revoked", format!("{}{}", revocation.id.short(), because(&revocation.reason)))
         }
         Payload::Policies(index) => ("policies changed", format!("number {}{}", index.number, because(&index.message))),
         Payload::Target(target) if target.channel.is_none() => ("target removed", target.name.clone()),

@@ -167,15 +167,16 @@ impl History<'_> {
     fn of_replacement(&self, client: &ClientId, has_new_kit: bool) -> Wording {
         let is_after_last_replacement =
             |act: &&Act| !matches!(act, Act::Succeeded { client: earlier, .. } if earlier == client);
-        let mut since_last = self.earlier.iter().rev().map(|entry| &entry.act).take_while(is_after_last_replacement);
-        let allowed = since_last.find_map(|act| {
+        let mut since_last_replacement =
+            self.earlier.iter().rev().map(|entry| &entry.act).take_while(is_after_last_replacement);
+        let approval = since_last_replacement.find_map(|act| {
             let Act::Signed { subject: Subject::Token(token), name, .. } = act else { return None };
             let Payload::Token(terms) = self.payload(act)? else { return None };
             let recovery = terms.recovery()?;
             let may_replace = recovery.may_replace && recovery.client == *client;
             may_replace.then(|| format!("; {name} had allowed this with the recovery token {}", token.short()))
         });
-        let kit = if has_new_kit { format!(", and a new kit{}", allowed.unwrap_or_default()) } else { String::new() };
+        let kit = if has_new_kit { format!(", and a new kit{}", approval.unwrap_or_default()) } else { String::new() };
         let details = format!(
             "{}{kit}; the machine with the new keys may read all its backups, and its shares have ended",
             self.client(client)
@@ -184,9 +185,9 @@ impl History<'_> {
     }
 
     /// The payload of the last entry about a subject, if the log has kept its record.
-    fn previous(&self, wanted: Subject) -> Option<Payload> {
+    fn previous(&self, wanted_subject: Subject) -> Option<Payload> {
         let mut acts = self.earlier.iter().rev().map(|entry| &entry.act);
-        self.payload(acts.find(|act| matches!(act, Act::Signed { subject, .. } if *subject == wanted))?)
+        self.payload(acts.find(|act| matches!(act, Act::Signed { subject, .. } if *subject == wanted_subject))?)
     }
 
     /// The payload of a kept record with a valid signature.
@@ -245,8 +246,8 @@ fn storage_change(before: &Storage, storage: &Storage) -> Option<Wording> {
         let details = format!("{} replaces {} as the primary of {name}", named(&primary), named(&before.primary()));
         changes.push(Wording::new("copy promoted", details));
     }
-    for gone in before.locations().iter().filter(|location| storage.location(location.slot).is_none()) {
-        changes.push(Wording::new("copy removed", format!("{} is no longer a copy of {name}", named(gone))));
+    for removed in before.locations().iter().filter(|location| storage.location(location.slot).is_none()) {
+        changes.push(Wording::new("copy removed", format!("{} is no longer a copy of {name}", named(removed))));
     }
     for location in storage.locations() {
         let is_primary = location.slot == primary.slot;

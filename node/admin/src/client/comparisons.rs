@@ -13,14 +13,14 @@ const STALLED_REVIEWS_MAX: usize = 3;
 
 /// Applies the retention policy, and repeats that while the comparisons make progress.
 pub async fn await_review(session: &OperatorSession, client: ClientId) -> Result<SnapshotReview, CliError> {
-    let mut fewest = u64::MAX;
-    let mut stalled = 0;
+    let mut fewest_uncompared = u64::MAX;
+    let mut stalled_reviews = 0;
     loop {
         let review = session.operator.review_snapshots(client, Some(Vec::new())).await?;
-        let left = count_uncompared(&review);
-        stalled = if left < fewest { 0 } else { stalled + 1 };
-        fewest = fewest.min(left);
-        if left == 0 || stalled == STALLED_REVIEWS_MAX {
+        let uncompared = count_uncompared(&review);
+        stalled_reviews = if uncompared < fewest_uncompared { 0 } else { stalled_reviews + 1 };
+        fewest_uncompared = fewest_uncompared.min(uncompared);
+        if uncompared == 0 || stalled_reviews == STALLED_REVIEWS_MAX {
             return Ok(review);
         }
     }
@@ -28,17 +28,17 @@ pub async fn await_review(session: &OperatorSession, client: ClientId) -> Result
 
 /// A warning about the snapshots that are still not compared, if there are any.
 pub fn warning(review: &SnapshotReview) -> Option<String> {
-    let left = count_uncompared(review);
-    (left > 0).then(|| {
+    let uncompared = count_uncompared(review);
+    (uncompared > 0).then(|| {
         format!(
             "The orchestrators have not yet compared {} with the next backup, so more may expire or be held. Run this \
              command again in a few minutes. If the number stays the same, the leader's log says why.",
-            human::counted(left, "snapshot")
+            human::counted(uncompared, "snapshot")
         )
     })
 }
 
 /// The number of snapshots that stay only because they have not been compared.
 fn count_uncompared(review: &SnapshotReview) -> u64 {
-    review.snapshots.items.iter().filter(|it| Reason::Unmeasured.keeps(it)).count() as u64
+    review.snapshots.items.iter().filter(|snapshot| Reason::Unmeasured.keeps(snapshot)).count() as u64
 }

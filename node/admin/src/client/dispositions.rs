@@ -14,13 +14,13 @@ use protocol::{
 pub async fn change(
     session: &OperatorSession,
     client: &Enrollment,
-    snapshots: &[String],
+    id_prefixes: &[String],
     action: DispositionAction,
 ) -> Result<Vec<SnapshotId>, CliError> {
     let review = session.operator.review_snapshots(client.client, None).await?;
     let mut ids: Vec<SnapshotId> = Vec::new();
-    for wanted in snapshots {
-        let ReviewedSnapshot { record, disposition, .. } = find(&review, client, wanted)?;
+    for prefix in id_prefixes {
+        let ReviewedSnapshot { record, disposition, .. } = find(&review, client, prefix)?;
         if action == DispositionAction::Undelete && disposition.is_none() {
             return Err(CliError::invalid(format!("snapshot {} is not forgotten", record.id.short()))
                 .hint(format!("{} keeps it from expiring.", command!("nuthatch snapshot pin"))));
@@ -43,16 +43,16 @@ pub async fn change(
 
 /// The sentences that report a [`change`].
 pub fn result_text(client: &Enrollment, ids: &[SnapshotId], action: DispositionAction) -> String {
-    let what = format!("{} of {:?}", human::counted(ids.len() as u64, "snapshot"), client.name);
+    let snapshots = format!("{} of {:?}", human::counted(ids.len() as u64, "snapshot"), client.name);
     match action {
         DispositionAction::Undelete => {
             format!(
-                "Undeleted and pinned {what}. {} hands a snapshot back to retention.",
+                "Undeleted and pinned {snapshots}. {} hands a snapshot back to retention.",
                 command!("nuthatch snapshot unpin").as_written()
             )
         }
-        DispositionAction::Unpin => format!("Unpinned {what}. The retention policy applies again."),
-        _ => format!("Pinned {what}. A pinned snapshot never expires, and cannot be forgotten."),
+        DispositionAction::Unpin => format!("Unpinned {snapshots}. The retention policy applies again."),
+        _ => format!("Pinned {snapshots}. A pinned snapshot never expires, and cannot be forgotten."),
     }
 }
 
@@ -60,12 +60,12 @@ pub fn result_text(client: &Enrollment, ids: &[SnapshotId], action: DispositionA
 pub fn find<'a>(
     review: &'a SnapshotReview,
     client: &Enrollment,
-    wanted: &str,
+    id_prefix: &str,
 ) -> Result<&'a ReviewedSnapshot, CliError> {
     let hint = format!("{} lists its snapshots.", command!("nuthatch snapshot retention {}", client.client.short()));
-    find_reviewed(&review.snapshots.items, wanted).map_err(|reason| match reason {
+    find_reviewed(&review.snapshots.items, id_prefix).map_err(|reason| match reason {
         NoMatch::UnknownId(_) => {
-            CliError::not_found(format!("the client {:?} has no snapshot {wanted:?}", client.name))
+            CliError::not_found(format!("the client {:?} has no snapshot {id_prefix:?}", client.name))
                 .hint(format!("{hint} The id of a snapshot that was purged over 15 days ago may no longer be known."))
         }
         NoMatch::InvalidId(_) => CliError::from(reason).hint(hint),

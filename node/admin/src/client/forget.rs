@@ -117,23 +117,23 @@ impl Choice {
 
     /// The number of pinned snapshots of one job, or of all jobs.
     fn count_pinned(&self, job: Option<&JobName>) -> u64 {
-        let all = &self.review.snapshots.items;
-        let in_job = all.iter().filter(|snapshot| job.is_none_or(|job| is_of_job(&snapshot.record, job)));
+        let snapshots = &self.review.snapshots.items;
+        let in_job = snapshots.iter().filter(|snapshot| job.is_none_or(|job| is_of_job(&snapshot.record, job)));
         in_job.filter(|snapshot| snapshot.disposition == Some(Disposition::Pinned)).count() as u64
     }
 
     /// Warns of held snapshots, and of a client or a job that would have no complete snapshot left.
     fn warnings_about_losses(&self) -> Vec<String> {
         let name = &self.client.name;
-        let all = &self.review.snapshots.items;
+        let snapshots = &self.review.snapshots.items;
         let mut warnings = Vec::new();
-        for snapshot in all {
+        for snapshot in snapshots {
             if is_held(snapshot) && self.chosen.contains(&snapshot.record) {
                 let id = snapshot.record.id.short();
                 warnings.push(format!("Snapshot {id} is held: it has files that later backups lack."));
             }
         }
-        if leaves_no_complete_snapshot(all, &self.chosen) {
+        if leaves_no_complete_snapshot(snapshots, &self.chosen) {
             warnings.push(format!("No complete snapshot of {name:?} is left after this."));
             return warnings;
         }
@@ -146,9 +146,9 @@ impl Choice {
 
     /// Whether some of a job's snapshots are chosen, and no complete one of it would remain.
     fn takes_last_complete_snapshot(&self, job: &JobName) -> bool {
-        let all = &self.review.snapshots.items;
+        let snapshots = &self.review.snapshots.items;
         let of_job: Vec<ReviewedSnapshot> =
-            all.iter().filter(|snapshot| is_of_job(&snapshot.record, job)).cloned().collect();
+            snapshots.iter().filter(|snapshot| is_of_job(&snapshot.record, job)).cloned().collect();
         let is_affected = self.chosen.iter().any(|snapshot| is_of_job(snapshot, job));
         is_affected && leaves_no_complete_snapshot(&of_job, &self.chosen)
     }
@@ -185,8 +185,8 @@ fn choose(
     review: &SnapshotReview,
 ) -> Result<Vec<SnapshotRecord>, CliError> {
     let mut named = Vec::new();
-    for wanted in request.snapshots {
-        let ReviewedSnapshot { record, disposition, .. } = find(review, client, wanted)?;
+    for prefix in request.snapshots {
+        let ReviewedSnapshot { record, disposition, .. } = find(review, client, prefix)?;
         if *disposition == Some(Disposition::Pinned) {
             let id = record.id.short();
             let client = client.client.short();

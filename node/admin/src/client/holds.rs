@@ -21,8 +21,9 @@ pub const CONSEQUENCE: &str =
 
 /// Whether a review gives a hold as a reason for keeping this snapshot.
 pub fn is_held(snapshot: &ReviewedSnapshot) -> bool {
-    let holds = [Reason::BeforeShrinking, Reason::BeforeMissingSource, Reason::BeforeChange, Reason::MostlyExcluded];
-    holds.iter().any(|it| it.keeps(snapshot))
+    let hold_reasons =
+        [Reason::BeforeShrinking, Reason::BeforeMissingSource, Reason::BeforeChange, Reason::MostlyExcluded];
+    hold_reasons.iter().any(|reason| reason.keeps(snapshot))
 }
 
 /// Whether a release affects this snapshot. One that is only watched for a loss counts too, because a release ends the
@@ -61,24 +62,26 @@ impl Preview {
     pub async fn fetch(session: &OperatorSession, client: ClientId, snapshot: Option<&str>) -> Result<Self, CliError> {
         let mut review = comparisons::await_review(session, client).await?;
         let warning = comparisons::warning(&review);
-        let series = snapshot.map(|wanted| series_of(&review, client, wanted)).transpose()?;
-        let is_selected = |it: &ReviewedSnapshot| series.is_none_or(|series| it.record.commit.series == series);
+        let series = snapshot.map(|prefix| series_of(&review, client, prefix)).transpose()?;
+        let is_selected =
+            |reviewed: &ReviewedSnapshot| series.is_none_or(|series| reviewed.record.commit.series == series);
 
-        let (selected, others): (Vec<_>, Vec<_>) = review.snapshots.items.iter().partition(|it| is_selected(it));
-        let count = selected.iter().filter(|it| is_releasable(it)).count() as u64;
-        let newest = selected.iter().map(|it| it.record.commit.lease).max();
-        let through = match newest {
-            Some(lease) if count > 0 => lease,
+        let (selected, others): (Vec<_>, Vec<_>) =
+            review.snapshots.items.iter().partition(|reviewed| is_selected(reviewed));
+        let releasable = selected.iter().filter(|reviewed| is_releasable(reviewed)).count() as u64;
+        let newest_lease = selected.iter().map(|reviewed| reviewed.record.commit.lease).max();
+        let through = match newest_lease {
+            Some(lease) if releasable > 0 => lease,
             _ => return Ok(Self { review, warning, release: None }),
         };
         let leaves_holds = others.into_iter().any(is_releasable);
-        let release = Release { client, series, leaves_holds, holds: human::counted(count, "hold"), through };
+        let release = Release { client, series, leaves_holds, holds: human::counted(releasable, "hold"), through };
 
         // Retention judges each series by itself, so the others stay as they are.
         let overrides = vec![(HOLDS_FIELD.into(), "false".into())];
         let without_holds = session.operator.review_snapshots(client, Some(overrides)).await?.snapshots.items;
         let mut released: BTreeMap<_, _> =
-            without_holds.into_iter().filter(is_selected).map(|it| (it.record.id, it)).collect();
+            without_holds.into_iter().filter(is_selected).map(|reviewed| (reviewed.record.id, reviewed)).collect();
         for snapshot in &mut review.snapshots.items {
             if let Some(without_hold) = released.remove(&snapshot.record.id) {
                 *snapshot = without_hold;
@@ -88,10 +91,17 @@ impl Preview {
     }
 }
 
-fn series_of(review: &SnapshotReview, client: ClientId, wanted: &str) -> Result<SeriesId, CliError> {
-    let list = format!("nuthatch snapshot retention {}", client.short());
+fn series_of(review: &SnapshotReview, client: ClientId, id_prefix: &str) -> Result<SeriesId, CliError> {
+    let list_command = format!("nuthatch snapshot retention {}", client.short());
     // Snapshots have no names, so a line break stands in for one and only the id is matched.
-    let snapshot = choose(&review.snapshots.items, wanted, "snapshot", &list, |_| "\n", |it| it.record.id.to_string())?;
+    let snapshot = choose(
+        &review.snapshots.items,
+        id_prefix,
+        "snapshot",
+        &list_command,
+        |_| "\n",
+        |reviewed| reviewed.record.id.to_string(),
+    )?;
     Ok(snapshot.record.commit.series)
 }
 

@@ -17,18 +17,18 @@ pub struct Leavers {
 }
 
 impl Leavers {
-    /// Finds those that were permanently revoked at least `age` ago.
+    /// Finds those that were permanently revoked at least `min_age` ago.
     #[env::boxed]
-    pub async fn find(session: &OperatorSession, age: Duration) -> Result<Self, CliError> {
+    pub async fn find(session: &OperatorSession, min_age: Duration) -> Result<Self, CliError> {
         let clients = session.operator.clients().await?;
-        let times = session.operator.revocation_times().await?;
+        let revocation_times = session.operator.revocation_times().await?;
         let (_, policies) = session.operator.policies().await?;
         let now = session.env().clock.now();
 
         let mut leavers = Self::default();
         for client in clients.iter().filter(|client| client.is_ended() && client.snapshots > 0) {
             let Enrollment { name, client: id, .. } = &client.enrollment;
-            let Some(revoked) = times.get(id) else {
+            let Some(revoked_at) = revocation_times.get(id) else {
                 leavers.warnings.push(format!(
                     "It is not known when {name:?} was revoked, so its snapshots stay. To forget them, run {}.",
                     command!("nuthatch snapshot forget --client {} --all", id.short())
@@ -36,16 +36,16 @@ impl Leavers {
                 continue;
             };
             // A later snapshot shows that the clock of the revoking admin was behind.
-            let revoked = client.newest.unwrap_or_default().max(*revoked);
-            let elapsed = Duration::from_millis(now.0.saturating_sub(revoked.0));
-            if elapsed < age {
+            let revoked_at = client.newest.unwrap_or_default().max(*revoked_at);
+            let elapsed = Duration::from_millis(now.0.saturating_sub(revoked_at.0));
+            if elapsed < min_age {
                 continue;
             }
             // An admin who puts a leaver's name under a hold reaches the successor that has taken that name.
             let namesakes = clients.iter().filter(|other| other.enrollment.name == *name);
             let hold = namesakes.filter_map(|other| legal_hold(&policies, &other.enrollment)).max();
             if let Some(hold) = hold.filter(|hold| elapsed < *hold) {
-                let until = human::date(revoked.plus_secs(hold.as_secs()));
+                let until = human::date(revoked_at.plus_secs(hold.as_secs()));
                 leavers.warnings.push(format!("A fixed keep_within keeps the snapshots of {name:?} until {until}."));
             } else {
                 leavers.due.push(client.clone());

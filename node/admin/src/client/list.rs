@@ -54,10 +54,10 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
     for issue in &protection::issues(&clients) {
         output.note(&issue.line());
     }
-    let present = clients.iter().filter(|client| !client.is_ended()).map(|client| &client.enrollment);
-    let named = present.map(|enrollment| (enrollment.name.as_str(), enrollment.client.to_string()));
+    let not_revoked = clients.iter().filter(|client| !client.is_ended()).map(|client| &client.enrollment);
+    let names_and_ids = not_revoked.map(|enrollment| (enrollment.name.as_str(), enrollment.client.to_string()));
     let advice = format!("Rename one with {}.", command!("nuthatch client rename ID NAME"));
-    for note in &shared_names("client", named, &advice) {
+    for note in &shared_names("client", names_and_ids, &advice) {
         output.note(note);
     }
     Ok(())

@@ -38,12 +38,12 @@ struct Report<'a> {
 
 pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
     let name = &args.name;
-    let (before, is_shown) =
+    let (old_enrollment, shows_new_name) =
         OperatorSession::with(&args.home, async |session| rename(session, &args.client, name).await).await?;
-    output.result(Report { client: before.client.to_string(), name, old_name: &before.name }, || {
-        format!("Renamed {:?} ({}) to {name:?}.", before.name, before.client.short())
+    output.result(Report { client: old_enrollment.client.to_string(), name, old_name: &old_enrollment.name }, || {
+        format!("Renamed {:?} ({}) to {name:?}.", old_enrollment.name, old_enrollment.client.short())
     });
-    if !is_shown {
+    if !shows_new_name {
         output.note(
             "Note: An orchestrator still shows the old name. Those of release 0.1.0 do so until they are upgraded.",
         );
@@ -54,16 +54,17 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
 /// Renames a client. Returns its old enrollment, and whether the orchestrator that answered shows the new name.
 #[env::boxed]
 pub async fn rename(session: &OperatorSession, client: &str, name: &str) -> Result<(Enrollment, bool), CliError> {
-    let all = session.operator.clients().await?;
-    let before = clients::among(&all, client)?.enrollment.clone();
-    let mut others = all.iter().filter(|other| other.enrollment.client != before.client && !other.is_ended());
+    let all_clients = session.operator.clients().await?;
+    let old_enrollment = clients::among(&all_clients, client)?.enrollment.clone();
+    let mut others =
+        all_clients.iter().filter(|other| other.enrollment.client != old_enrollment.client && !other.is_ended());
     if let Some(other) = others.find(|other| other.enrollment.name == name) {
         let id = other.enrollment.client.short();
         return Err(CliError::invalid(format!("the client {id} is already called {name:?}"))
             .hint("Choose another name, or rename that client first."));
     }
 
-    session.operator.rename_client(before.client, name).await?;
-    let is_shown = clients::find(session, &before.client.to_string()).await?.enrollment.name == name;
-    Ok((before, is_shown))
+    session.operator.rename_client(old_enrollment.client, name).await?;
+    let is_shown = clients::find(session, &old_enrollment.client.to_string()).await?.enrollment.name == name;
+    Ok((old_enrollment, is_shown))
 }

@@ -67,11 +67,11 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
 async fn revoke(session: &OperatorSession, args: &Args, output: Output) -> Result<(), CliError> {
     let client = clients::find(session, &args.client).await?;
     let id = client.enrollment.client;
-    let called = called(&client);
+    let label = called(&client);
     // A client whose keys are revoked can still be revoked permanently.
     let is_already_revoked = client.is_ended() || (client.revoked && args.keys_only);
     if is_already_revoked {
-        return Err(CliError::invalid(format!("{called} is already revoked")));
+        return Err(CliError::invalid(format!("{label} is already revoked")));
     }
 
     let now = session.env().clock.now();
@@ -103,7 +103,7 @@ async fn revoke(session: &OperatorSession, args: &Args, output: Output) -> Resul
         session.operator.revoke_client(id, &args.reason).await?
     }
 
-    output.result(report, || format!("Revoked {}{called}.", if args.keys_only { "the keys of " } else { "" }));
+    output.result(report, || format!("Revoked {}{label}.", if args.keys_only { "the keys of " } else { "" }));
     if args.keys_only {
         output.note(&format!(
             "Its owner can continue on another machine with {}. Unless {} had removed the recovery kit from its disk, \
@@ -128,12 +128,12 @@ async fn revoke(session: &OperatorSession, args: &Args, output: Output) -> Resul
 
 /// The preview. `token` is the one that the client enrolled with, if that has uses left.
 fn describe_steps(args: &Args, client: &ClientStatus, token: Option<&TokenStatus>, uses_left: &str) -> Vec<String> {
-    let called = called(client);
+    let label = called(client);
     let mut would = Vec::new();
     if args.keys_only {
-        would.push(format!("revoke the keys of {called}; its recovery kit lets another machine take over"));
+        would.push(format!("revoke the keys of {label}; its recovery kit lets another machine take over"));
     } else {
-        would.push(format!("revoke {called} permanently; no machine can take over (--keys-only allows that)"));
+        would.push(format!("revoke {label} permanently; no machine can take over (--keys-only allows that)"));
     }
     would.push(format!("keep its {}", human::counted(client.snapshots, "snapshot")));
     if let Some(token) = token.map(tokens::called) {
@@ -168,16 +168,18 @@ fn called(client: &ClientStatus) -> String {
 }
 
 /// Names the active clients that separated from the revoked one, directly or through other clones.
-fn warn_of_clones(all: &[ClientStatus], revoked: ClientId, output: Output) {
+fn warn_of_clones(clients: &[ClientStatus], revoked: ClientId, output: Output) {
     let former = |client: &ClientId| {
-        let client = all.iter().find(|one| one.enrollment.client == *client)?;
+        let client = clients.iter().find(|candidate| candidate.enrollment.client == *client)?;
         client.enrollment.former.map(|former| former.client)
     };
     let is_clone = |other: &ClientStatus| {
         // `take` ends the walk even if the records form a cycle.
-        std::iter::successors(former(&other.enrollment.client), former).take(all.len()).any(|it| it == revoked)
+        std::iter::successors(former(&other.enrollment.client), former)
+            .take(clients.len())
+            .any(|ancestor| ancestor == revoked)
     };
-    for other in all.iter().filter(|other| !other.revoked && is_clone(other)) {
+    for other in clients.iter().filter(|other| !other.revoked && is_clone(other)) {
         output.note(&format!(
             "{} was a clone of it until {}, and is not revoked. If that machine is not yours, run {}.",
             called(other),

@@ -165,6 +165,6 @@ fn table(runs: &[ListedRun], names: &JobNames) -> String {
         ]);
     }
     let labels: Vec<String> = runs.iter().map(|listed| names.label_of(listed.record.key.job)).collect();
-    let shift = jobs::add_job_column(&mut rows, 2, &labels);
-    human::columns(&rows, &[0, 2 + shift, 3 + shift, 4 + shift])
+    let added_columns = jobs::add_job_column(&mut rows, 2, &labels);
+    human::columns(&rows, &[0, 2 + added_columns, 3 + added_columns, 4 + added_columns])
 }

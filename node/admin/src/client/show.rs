@@ -76,9 +76,9 @@ struct Listing {
 }
 
 impl Listing {
-    async fn fetch(session: &OperatorSession, wanted: &str) -> Result<Self, CliError> {
-        let all = session.operator.clients_anywhere().await?;
-        let client = clients::among(&all, wanted)?.clone();
+    async fn fetch(session: &OperatorSession, name_or_id: &str) -> Result<Self, CliError> {
+        let all_clients = session.operator.clients_anywhere().await?;
+        let client = clients::among(&all_clients, name_or_id)?.clone();
         let snapshots = session.operator.snapshots(client.enrollment.client).await?;
         let domain = domains(session).await?.into_iter().find(|domain| domain.id == client.enrollment.domain);
         let damaged = damaged_snapshots(session).await?;

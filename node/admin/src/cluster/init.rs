@@ -76,7 +76,7 @@ impl<'a> Node<'a> {
 }
 
 pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
-    let path = args.home.path()?;
+    let home_path = args.home.path()?;
     for (index, candidate) in args.orchestrators.iter().enumerate() {
         let is_same = |other: &Candidate| other.address == candidate.address || other.name == candidate.name;
         if args.orchestrators[..index].iter().any(is_same) {
@@ -84,22 +84,23 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
         }
     }
     // Fail before prompting for a passphrase.
-    if path.is_dir() {
-        let real = operator_env(&path).await?;
-        let vacant = Home::of(real.env()).check_vacant();
-        real.close().await;
+    if home_path.is_dir() {
+        let real_env = operator_env(&home_path).await?;
+        let vacant = Home::of(real_env.env()).check_vacant();
+        real_env.close().await;
         vacant?;
     }
     let passphrase = input::new_passphrase(args.passphrase_file.as_deref(), "the root key")?;
     let admin = args.admin.unwrap_or_else(root::user);
-    let new = NewCluster { name: &args.name, candidates: &args.orchestrators, admin: &admin, passphrase: &passphrase };
-    let (root, keyset) = new.make(&path).await?;
+    let new_cluster =
+        NewCluster { name: &args.name, candidates: &args.orchestrators, admin: &admin, passphrase: &passphrase };
+    let (root, keyset) = new_cluster.make(&home_path).await?;
     let report = Report {
         name: &args.name,
         cluster: ClusterId::of_root(&root).to_string(),
         root: root.to_string(),
         admin: keyset.admins.first().map(|admin| admin.key.to_string()),
-        home: &path,
+        home: &home_path,
         orchestrators: keyset.orchestrators.iter().map(Node::of).collect(),
     };
     output.result_with_advice(report, || {
@@ -109,7 +110,7 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
              Next: {}",
             args.name,
             human::counted(keyset.orchestrators.len() as u64, "orchestrator"),
-            path.display(),
+            home_path.display(),
             command!("nuthatch storage add").line()
         )
     });

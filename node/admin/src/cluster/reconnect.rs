@@ -45,14 +45,17 @@ struct Node {
 }
 
 pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
-    let found =
+    let orchestrators =
         OperatorSession::with(&args.home, async |session| Ok(session.operator.reconnect(&args.addresses).await?))
             .await?;
-    let node =
-        |it: &Orchestrator| Node { name: it.name.clone(), address: it.address.clone(), node: it.id().to_string() };
-    output.result_with_advice(Report { orchestrators: found.iter().map(node).collect() }, || {
+    let node = |orchestrator: &Orchestrator| Node {
+        name: orchestrator.name.clone(),
+        address: orchestrator.address.clone(),
+        node: orchestrator.id().to_string(),
+    };
+    output.result_with_advice(Report { orchestrators: orchestrators.iter().map(node).collect() }, || {
         let lines: Vec<String> =
-            found.iter().map(|node| format!("{} is at {}.", text::safe(&node.name), node.address)).collect();
+            orchestrators.iter().map(|node| format!("{} is at {}.", text::safe(&node.name), node.address)).collect();
         format!(
             "{}\n\
              The orchestrators find each other within a minute. To check: {}\n\

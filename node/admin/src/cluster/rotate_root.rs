@@ -55,11 +55,11 @@ async fn rotate(session: &OperatorSession, args: &Args, output: Output) -> Resul
     let _guard = session.home.lock()?;
     let release_key = session.operator.keyset().await?.1.release_key();
     let trust = session.operator.trust();
-    let copies = retired::lagging_copies(&retired::copy_names(session).await?);
+    let lagging_copies = retired::lagging_copies(&retired::copy_names(session).await?);
     let mut would = vec![
         format!("replace the root key {}; machines that learn of the new key reject it", trust.newest_root().short()),
         "encrypt later ledger backups and the domain secrets for the new key".into(),
-        format!("leave ledger backups that only the old root.json opens in {copies}"),
+        format!("leave ledger backups that only the old root.json opens in {lagging_copies}"),
         "lock out machines whose version is too old for root key rotation, until they are upgraded".into(),
     ];
     would.extend(release_key.map(|key| {
@@ -69,23 +69,25 @@ async fn rotate(session: &OperatorSession, args: &Args, output: Output) -> Resul
     if !choose::decided(output, args.change.yes, &would, &plan) {
         return Ok(());
     }
-    let root = args.change.root.unlock(session)?;
+    let old_root = args.change.root.unlock(session)?;
     if !session.home.has_next_root_key() {
-        session.operator.check_root(&root)?;
+        session.operator.check_root(&old_root)?;
     }
     let passphrase = input::new_passphrase(args.new_passphrase_file.as_deref(), "the new root key")?;
-    let next = session.home.next_root_key(trust.root, &passphrase, &*session.env().rng)?;
-    let keyset = session.operator.rotate_root(&root, &next).await.map_err(again)?;
+    let new_root = session.home.next_root_key(trust.root, &passphrase, &*session.env().rng)?;
+    let keyset = session.operator.rotate_root(&old_root, &new_root).await.map_err(again)?;
     session.home.advance_root_key()?;
-    output.result_with_advice(Report { acted: true, plan, root: next.public().to_string(), keyset }, || {
+    output.result_with_advice(Report { acted: true, plan, root: new_root.public().to_string(), keyset }, || {
         format!(
             "The root key is now {} (keyset {keyset}).\n\
              It is in {}. Make a copy of the new root.json now, and keep its passphrase.",
-            next.public().short(),
+            new_root.public().short(),
             session.home.location()
         )
     });
-    output.note(&format!("Keep your copy of the old root.json too. Only it opens the ledger backups in {copies}."));
+    output.note(&format!(
+        "Keep your copy of the old root.json too. Only it opens the ledger backups in {lagging_copies}."
+    ));
     output.note(&format!(
         "If the old key may have been stolen, run {} for each domain and give each storage a new credential. The old \
          key decrypts earlier ledger backups, which contain both.",

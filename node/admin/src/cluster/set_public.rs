@@ -88,13 +88,13 @@ async fn set(session: &OperatorSession, args: &Args) -> Result<Report, CliError>
     let operator = &session.operator;
     let roster = operator.roster().await?;
     let node = choose_orchestrator(&roster, args.orchestrator.as_deref())?;
-    let all = storages(session).await?;
+    let all_storages = storages(session).await?;
     // The keyset keeps the first address of a server that has been opened or moved since.
     let mut own_addresses = vec![node.address.clone()];
     if roster.nodes.len() == 1 {
         own_addresses.extend(operator.trust().addresses);
     }
-    let storage = choose_storage(&all, &own_addresses, args)?;
+    let storage = choose_storage(&all_storages, &own_addresses, args)?;
     if node.public_address() != args.address {
         let root = args.root.unlock(session)?;
         operator.set_public_address(&roster, node.key, args.address.as_ref(), &root).await.map_err(again)?;
@@ -112,26 +112,29 @@ async fn set(session: &OperatorSession, args: &Args) -> Result<Report, CliError>
         report.warnings.push(failed_test("orchestrator", &failure.message, "`tcp_listen`"));
     }
     let Some(storage) = storage else {
-        let is_local_only = |it: &Storage| !it.ca_certificates.is_empty() && it.public_address().is_none();
-        if !args.remove && all.iter().any(is_local_only) {
+        let is_local_only =
+            |storage: &Storage| !storage.ca_certificates.is_empty() && storage.public_address().is_none();
+        if !args.remove && all_storages.iter().any(is_local_only) {
             let advice = "Clients outside must reach the storage too. Add --storage NAME --storage-address HOST:PORT.";
             report.warnings.push(advice.into());
         }
         return Ok(report);
     };
-    let shared = args.address.as_ref().filter(|url| url.is_direct()).map(|url| url.authority.clone());
-    let current = if args.remove { None } else { storage.public_address() };
+    let orchestrator_address = args.address.as_ref().filter(|url| url.is_direct()).map(|url| url.authority.clone());
+    let current_address = if args.remove { None } else { storage.public_address() };
     // The storage's address follows the orchestrator's only if the two shared one before.
-    let previous = node.public_address().map(|url| url.authority);
-    let own_address = current.clone().filter(|current| Some(current) != previous.as_ref());
+    let previous_orchestrator_address = node.public_address().map(|url| url.authority);
+    let own_address = current_address
+        .clone()
+        .filter(|current_address| Some(current_address) != previous_orchestrator_address.as_ref());
     // The option wins, then an address of the storage's own, then the orchestrator's new one.
-    report.storage_address = args.storage_address.clone().or(own_address).or(shared).or(current);
+    report.storage_address = args.storage_address.clone().or(own_address).or(orchestrator_address).or(current_address);
     if report.storage_address != storage.public_address() {
         operator.set_public_storage_address(storage.clone(), report.storage_address.as_deref()).await.map_err(again)?;
     }
     if let Some(address) = &report.storage_address {
-        let client = S3Storages::new(session.env().clock.clone(), session.env().blocking.clone());
-        if let Err(reason) = client.test_public_address(&storage, address).await {
+        let s3 = S3Storages::new(session.env().clock.clone(), session.env().blocking.clone());
+        if let Err(reason) = s3.test_public_address(&storage, address).await {
             report.warnings.push(failed_test("storage", &reason, "`tcp_storage` or --storage-address"));
         }
     } else if !args.remove {
@@ -149,22 +152,22 @@ fn failed_test(kind: &str, reason: &str, setting: &str) -> String {
 
 /// The named orchestrator, or else the only one. It is the keyset's entry, which has its original address.
 fn choose_orchestrator<'a>(roster: &'a Roster, name: Option<&str>) -> Result<&'a Orchestrator, CliError> {
-    let all = &roster.keyset.orchestrators[..];
-    let chosen = match (name, all) {
+    let orchestrators = &roster.keyset.orchestrators[..];
+    let chosen = match (name, orchestrators) {
         (None, [only]) => Ok(only),
         (None, _) => Err(CliError::usage("each orchestrator has its own public address: name one with --orchestrator")),
         (Some(name), _) => roster
             .find(name)
-            .and_then(|found| all.iter().find(|node| node.key == found.key))
+            .and_then(|named| orchestrators.iter().find(|node| node.key == named.key))
             .ok_or_else(|| CliError::not_found(format!("there is no orchestrator {name:?}"))),
     };
     chosen.map_err(|error| error.hint(format!("Run {} to see them all.", command!("nuthatch orchestrator list"))))
 }
 
 /// The named storage, or else the one that has its own CA and is on the host of one of the orchestrator's addresses.
-fn choose_storage(all: &[Storage], own_addresses: &[String], args: &Args) -> Result<Option<Storage>, CliError> {
+fn choose_storage(storages: &[Storage], own_addresses: &[String], args: &Args) -> Result<Option<Storage>, CliError> {
     if let Some(name) = &args.storage {
-        let storage = among(all, name)?;
+        let storage = among(storages, name)?;
         if !storage.endpoint.starts_with("https://") {
             return Err(CliError::invalid(format!(
                 "the storage {name:?} uses plain HTTP, and a public address needs TLS"
@@ -177,7 +180,7 @@ fn choose_storage(all: &[Storage], own_addresses: &[String], args: &Args) -> Res
     let hosts: Vec<_> = own_addresses.iter().flat_map(|list| addresses::each(list)).map(host).collect();
     let is_built_in_here =
         |storage: &&Storage| !storage.ca_certificates.is_empty() && hosts.contains(&host(&storage.endpoint));
-    let mut local = all.iter().filter(is_built_in_here);
+    let mut local = storages.iter().filter(is_built_in_here);
     match (local.next(), local.next()) {
         (Some(only), None) => Ok(Some(only.clone())),
         (None, _) if args.storage_address.is_none() => Ok(None),

@@ -56,14 +56,18 @@ async fn set_time(session: &OperatorSession, args: &Args, output: Output) -> Res
     let view = roster.view();
     let wording = wording();
     let now = session.env().clock.now();
-    let clock = time::reference_clock(&view, now);
-    let show = wording.time;
-    if clock.0.abs_diff(now.0) > limits::CLOCKS_APART_MS_MAX {
-        let message = format!("this machine's clock shows {}, but the orchestrators' shows {}", show(now), show(clock));
+    let orchestrator_time = time::reference_clock(&view, now);
+    let format_time = wording.time;
+    if orchestrator_time.0.abs_diff(now.0) > limits::CLOCKS_APART_MS_MAX {
+        let message = format!(
+            "this machine's clock shows {}, but the orchestrators' shows {}",
+            format_time(now),
+            format_time(orchestrator_time)
+        );
         return Err(CliError::invalid(message).hint("Set all clocks with NTP, then run this command again."));
     }
     let Some((status, ahead)) = time::ahead(&view) else {
-        output.result(Report { acted: false, time_ms: clock.0, correction: None }, || {
+        output.result(Report { acted: false, time_ms: orchestrator_time.0, correction: None }, || {
             "The cluster's time matches the clocks. Nothing was changed.".into()
         });
         return Ok(());
@@ -72,16 +76,25 @@ async fn set_time(session: &OperatorSession, args: &Args, output: Output) -> Res
     let correction = Some(Correction { from_ms: status.decided.0, clients, snapshots, leases });
     let misdated = time::misdated(&ahead, &wording);
     let would = [
-        format!("set the cluster's time back from {} to {}", show(status.decided), show(clock)),
+        format!(
+            "set the cluster's time back from {} to {}",
+            format_time(status.decided),
+            format_time(orchestrator_time)
+        ),
         format!("correct the dates of {misdated}"),
     ];
-    if !choose::decided(output, args.change.yes, &would, Report { acted: false, time_ms: clock.0, correction }) {
+    if !choose::decided(
+        output,
+        args.change.yes,
+        &would,
+        Report { acted: false, time_ms: orchestrator_time.0, correction },
+    ) {
         return Ok(());
     }
     let root = args.change.root.unlock(session)?;
     let time = session.operator.set_time(&root).await.map_err(again)?;
     output.result(Report { acted: true, time_ms: time.0, correction }, || {
-        format!("Set the cluster's time to {}, and corrected the dates of {misdated}.", show(time))
+        format!("Set the cluster's time to {}, and corrected the dates of {misdated}.", format_time(time))
     });
     Ok(())
 }

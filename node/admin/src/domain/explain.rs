@@ -214,10 +214,10 @@ fn advice(report: &Report<'_>) -> Vec<String> {
 }
 
 fn listed(names: &[&str]) -> String {
-    let first = text::safe(&names[..names.len().min(NAMED_MAX)].join(", ")).into_owned();
+    let first_names = text::safe(&names[..names.len().min(NAMED_MAX)].join(", ")).into_owned();
     match names.len() {
         0 => "no machine yet".into(),
-        count if count > NAMED_MAX => format!("{first} and {} more", count - NAMED_MAX),
-        _ => first,
+        count if count > NAMED_MAX => format!("{first_names} and {} more", count - NAMED_MAX),
+        _ => first_names,
     }
 }

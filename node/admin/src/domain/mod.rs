@@ -150,7 +150,8 @@ struct Listed<'a> {
 
 async fn list(args: ListArgs, output: Output) -> Result<(), CliError> {
     let (domains, storages) =
-        OperatorSession::with(&args.home, async |it| Ok((domains(it).await?, storages(it).await?))).await?;
+        OperatorSession::with(&args.home, async |session| Ok((domains(session).await?, storages(session).await?)))
+            .await?;
     let storage = |repository: &RepositoryId| {
         let storage = storages.iter().find(|storage| storage.repository == *repository);
         storage.map_or_else(|| repository.short(), |storage| storage.name.clone())

@@ -59,33 +59,46 @@ async fn rotate_in(session: &OperatorSession, args: &RotateArgs, output: Output)
     let now = session.env().clock.now();
     let name = text::safe(&domain.name);
     let members = session.members(&domain).await?;
-    let older = members.iter().filter(|member| member.custody().is_none()).count();
+    let older_members = members.iter().filter(|member| member.custody().is_none()).count();
     let members = members.len();
-    let mut open = session.operator.tokens().await?;
-    open.retain(|token| token.domain == domain.id && tokens::left(token, now) > 0);
-    let counted = |members: usize| human::counted(members as u64, "member");
+    let mut usable_tokens = session.operator.tokens().await?;
+    usable_tokens.retain(|token| token.domain == domain.id && tokens::left(token, now) > 0);
+    let count_members = |members: usize| human::counted(members as u64, "member");
     let mut would = vec![
-        format!("create new secrets for {name} and send them to its {}, but not to revoked clients", counted(members)),
+        format!(
+            "create new secrets for {name} and send them to its {}, but not to revoked clients",
+            count_members(members)
+        ),
         "keep all stored data readable; the next change to a file uploads that whole file once".into(),
     ];
-    if older > 0 {
-        would.push(format!("stop the backups of {} whose version may be too old, until upgraded", counted(older)));
+    if older_members > 0 {
+        would.push(format!(
+            "stop the backups of {} whose version may be too old, until upgraded",
+            count_members(older_members)
+        ));
     }
-    would.extend(open.iter().map(|it| format!("revoke the token {}, which has the old secrets", tokens::called(it))));
-    let tokens_ended = open.iter().map(|token| token.token.to_string()).collect();
+    would.extend(
+        usable_tokens
+            .iter()
+            .map(|token| format!("revoke the token {}, which has the old secrets", tokens::called(token))),
+    );
+    let tokens_ended = usable_tokens.iter().map(|token| token.token.to_string()).collect();
     let plan = Rotation { name: &domain.name, generation: domain.generation, members, tokens_ended };
     if !choose::decided(output, args.yes, &would, &plan) {
         return Ok(());
     }
     session.secrets(&domain).await?;
     // Revoke the tokens first, so that every machine that enrolls until then receives the new secrets.
-    for token in &open {
+    for token in &usable_tokens {
         session.operator.revoke_token(token.token, "its domain has new secrets").await?;
     }
     let delivered = session.operator.rotate(&domain.id).await.map_err(again)?;
     let rotation = Rotation { generation: delivered.generation, members: delivered.members, ..plan };
     output.result(Rotated { acted: true, rotation, left_out: &delivered.left_out }, || {
-        format!("{name} has new secrets. {} will receive them on the next connection.", counted(delivered.members))
+        format!(
+            "{name} has new secrets. {} will receive them on the next connection.",
+            count_members(delivered.members)
+        )
     });
     if !delivered.left_out.is_empty() {
         output.note(&format!("These members were left out: {}.", text::safe(&delivered.left_out.join(", "))));

@@ -110,11 +110,11 @@ impl<'a> Erasure<'a> {
                 .hint(format!("To give it up, remove the pin first: {}", unpin.line())));
         }
 
-        let named = among(&review, originals);
-        let Some(repository) = named.first().map(|original| original.record.repository) else {
+        let reviewed_originals = among(&review, originals);
+        let Some(repository) = reviewed_originals.first().map(|original| original.record.repository) else {
             return Err(CliError::usage("no snapshot is named"));
         };
-        if named.iter().any(|original| original.record.repository != repository) {
+        if reviewed_originals.iter().any(|original| original.record.repository != repository) {
             return Err(CliError::invalid("these snapshots are in different storages")
                 .hint("Run this command once for the snapshots of each storage."));
         }
@@ -157,7 +157,7 @@ impl<'a> Erasure<'a> {
             ));
         }
         let copies = self.storage.copies();
-        let (skipped, included): (Vec<&Location>, Vec<&Location>) = copies.iter().partition(|it| self.skips(it));
+        let (skipped, included): (Vec<&Location>, Vec<&Location>) = copies.iter().partition(|copy| self.skips(copy));
         if !included.is_empty() {
             would.push(format!("bring {} up to date", quoted(&included)));
         }
@@ -198,7 +198,7 @@ impl<'a> Erasure<'a> {
         }
 
         let mut review = self.review_again().await?;
-        let lagging = self.update_copies(&eraser, &review).await?;
+        let lagging_copies = self.update_copies(&eraser, &review).await?;
         if let Some(until) = self.grace_ends(&review)
             && !self.options.now
         {
@@ -206,19 +206,23 @@ impl<'a> Erasure<'a> {
                 "The originals can be undeleted until {}. Run this command again after that, or add --now.",
                 human::time(until)
             );
-            return Ok(self.everywhere(lagging, &reason, Some(until)));
+            return Ok(self.everywhere(lagging_copies, &reason, Some(until)));
         }
         // No original may be purged while a copy that has it lacks its replacement.
-        if !lagging.is_empty() {
-            return Ok(self.everywhere(lagging, "The originals stay until every copy has the replacements.", None));
+        if !lagging_copies.is_empty() {
+            return Ok(self.everywhere(
+                lagging_copies,
+                "The originals stay until every copy has the replacements.",
+                None,
+            ));
         }
 
         let measured = eraser.measure().await?;
         if self.options.now {
             self.originals.change(session, DispositionAction::ForgetNow, &self.unpurged(&review)).await?;
         }
-        let skipped: Vec<Location> = self.storage.copies().into_iter().filter(|copy| self.skips(copy)).collect();
-        let pruned = eraser.prune(measured, &self.client.enrollment, &skipped).await?;
+        let skipped_copies: Vec<Location> = self.storage.copies().into_iter().filter(|copy| self.skips(copy)).collect();
+        let pruned = eraser.prune(measured, &self.client.enrollment, &skipped_copies).await?;
         review = self.review_again().await?;
         if let Some(id) = self.unpurged(&review).first() {
             let reason =
@@ -231,7 +235,7 @@ impl<'a> Erasure<'a> {
 
         let marks = among(&review, self.originals).into_iter().filter_map(forgotten);
         let purged_at = marks.map(|mark| mark.at).max();
-        eraser.erase_pruned(pruned, purged_at.unwrap_or_default(), &skipped).await
+        eraser.erase_pruned(pruned, purged_at.unwrap_or_default(), &skipped_copies).await
     }
 
     fn skips(&self, copy: &Location) -> bool {
@@ -267,32 +271,33 @@ impl<'a> Erasure<'a> {
         let replacements: BTreeSet<SnapshotId> = open_pairs.map(|(_, replacement)| *replacement).collect();
         let snapshots = self.review.snapshots.items.iter();
         let listed = snapshots.filter(|snapshot| is_listed(snapshot) && replacements.contains(&snapshot.record.id));
-        let Some(last) = listed.map(|snapshot| snapshot.record.commit.sequence).max() else { return Ok(()) };
+        let Some(last_sequence) = listed.map(|snapshot| snapshot.record.commit.sequence).max() else { return Ok(()) };
 
         let clock = &self.session.env().clock;
-        let give_up = clock.monotonic() + ATTESTATION_TIMEOUT;
-        let mut pause = POLL_FIRST;
+        let deadline = clock.monotonic() + ATTESTATION_TIMEOUT;
+        let mut poll_interval = POLL_FIRST;
         loop {
             let attest = self.session.operator.attest(self.originals.client, self.storage.repository).await?;
-            if let Some(damaged) = attest.lacking.iter().find(|found| replacements.contains(&found.snapshot)) {
+            if let Some(damaged) = attest.lacking.iter().find(|incomplete| replacements.contains(&incomplete.snapshot))
+            {
                 return Err(CliError::corrupt(format!(
                     "the replacement {} lacks data, so its original stays",
                     damaged.snapshot.short()
                 ))
                 .hint(format!("{} on its machine shows what is missing.", command!("nuthatch verify").as_written())));
             }
-            if attest.through >= last {
+            if attest.through >= last_sequence {
                 return Ok(());
             }
-            if clock.monotonic() >= give_up {
+            if clock.monotonic() >= deadline {
                 return Err(CliError::retry("the leader has not yet checked that the replacements are whole")
                     .hint("Nothing was changed. Run this command again later."));
             }
-            if pause == POLL_FIRST {
+            if poll_interval == POLL_FIRST {
                 self.output.status("waiting until the leader has checked the replacements");
             }
-            clock.sleep(pause).await;
-            pause = POLL_MAX.min(pause * 5 / 4);
+            clock.sleep(poll_interval).await;
+            poll_interval = POLL_MAX.min(poll_interval * 5 / 4);
         }
     }
 
@@ -303,16 +308,16 @@ impl<'a> Erasure<'a> {
         review: &SnapshotReview,
     ) -> Result<Vec<Remainder>, CliError> {
         let repository = self.storage.repository;
-        let named = self.originals.ids();
+        let original_ids = self.originals.ids();
         let mut lagging = Vec::new();
         for copy in self.storage.copies().iter().filter(|copy| !self.skips(copy)) {
             let state = self.session.operator.location_state(repository, copy.slot).await?;
             let uncopied = UncopiedRewrite::find(review, repository, &state);
-            let lacks_replacement = uncopied.iter().any(|rewrite| named.contains(&rewrite.original.id));
+            let lacks_replacement = uncopied.iter().any(|rewrite| original_ids.contains(&rewrite.original.id));
             if lacks_replacement && let Err(error) = eraser.update_copy(copy).await {
                 let mut remainder = Remainder::after_failure(copy, &error);
-                let option = node_host::text::word(&copy.storage.name);
-                remainder.reason += &format!(" To go on without it, add --without-copy {option}.");
+                let quoted_name = node_host::text::word(&copy.storage.name);
+                remainder.reason += &format!(" To go on without it, add --without-copy {quoted_name}.");
                 lagging.push(remainder);
             }
         }
@@ -320,12 +325,12 @@ impl<'a> Erasure<'a> {
     }
 
     /// One remainder for each location: its own if it has one, and otherwise one with this reason.
-    fn everywhere(&self, own: Vec<Remainder>, reason: &str, until: Option<UnixMillis>) -> Vec<Remainder> {
+    fn everywhere(&self, own_remainders: Vec<Remainder>, reason: &str, until: Option<UnixMillis>) -> Vec<Remainder> {
         let until_ms = until.map(|until| until.0);
         let mut locations = self.storage.locations();
-        locations.retain(|location| own.iter().all(|remainder| remainder.location != location.storage.name));
-        let shared = locations.iter().map(|location| Remainder::new(location, reason));
-        shared.chain(own).map(|remainder| Remainder { until_ms, ..remainder }).collect()
+        locations.retain(|location| own_remainders.iter().all(|remainder| remainder.location != location.storage.name));
+        let other_remainders = locations.iter().map(|location| Remainder::new(location, reason));
+        other_remainders.chain(own_remainders).map(|remainder| Remainder { until_ms, ..remainder }).collect()
     }
 }
 

@@ -101,8 +101,8 @@ impl Originals {
         let by_id: BTreeMap<SnapshotId, &ReviewedSnapshot> =
             review.snapshots.items.iter().map(|snapshot| (snapshot.record.id, snapshot)).collect();
         let find = |id: &SnapshotId| {
-            let found = by_id.get(id).copied();
-            found.ok_or_else(|| CliError::not_found(format!("this client has no snapshot {}", id.short())))
+            let reviewed = by_id.get(id).copied();
+            reviewed.ok_or_else(|| CliError::not_found(format!("this client has no snapshot {}", id.short())))
         };
 
         let mut steps = OpenSteps { pairs: Vec::new(), unreplaced: Vec::new() };
@@ -110,8 +110,8 @@ impl Originals {
             let original = find(original)?;
             let replacement = find(replacement)?;
             let is_linked = replacement.record.replaces() == Some(original.record.commit.sequence);
-            let is_forgotten_by_person = !is_judged(original.disposition);
-            if is_forgotten_by_person && (is_linked || !is_listed(replacement)) {
+            let is_forgotten_or_purged = !is_judged(original.disposition);
+            if is_forgotten_or_purged && (is_linked || !is_listed(replacement)) {
                 continue;
             }
             require_unused(original)?;
@@ -168,16 +168,19 @@ impl Originals {
         let series = |record: &SnapshotRecord| (record.repository, record.commit.series);
         let originals = steps.pairs.iter().map(|(original, _)| original);
         let judged = originals.filter(|original| is_judged(original.disposition));
-        let rewritten: BTreeSet<_> = judged.map(|original| series(&original.record)).collect();
-        let named = self.ids();
+        let rewritten_series: BTreeSet<_> = judged.map(|original| series(&original.record)).collect();
+        let original_ids = self.ids();
         let would_return = |snapshot: &&ReviewedSnapshot| {
-            let has_expired = snapshot.disposition.is_some_and(|it| it.forgotten().is_some_and(is_expired));
-            has_expired && rewritten.contains(&series(&snapshot.record)) && !named.contains(&snapshot.record.id)
+            let has_expired =
+                snapshot.disposition.is_some_and(|disposition| disposition.forgotten().is_some_and(is_expired));
+            has_expired
+                && rewritten_series.contains(&series(&snapshot.record))
+                && !original_ids.contains(&snapshot.record.id)
         };
-        let mut forgotten = ids(review.snapshots.items.iter().filter(would_return));
-        result.expired += forgotten.len() as u64;
-        forgotten.extend(steps.pairs.iter().map(|(original, _)| original.record.id));
-        self.change(session, DispositionAction::Forget, &forgotten).await?;
+        let mut to_forget = ids(review.snapshots.items.iter().filter(would_return));
+        result.expired += to_forget.len() as u64;
+        to_forget.extend(steps.pairs.iter().map(|(original, _)| original.record.id));
+        self.change(session, DispositionAction::Forget, &to_forget).await?;
 
         let needs_preview = match acceptance(review, steps) {
             Acceptance::Unneeded => false,
@@ -203,8 +206,8 @@ impl Originals {
         snapshots: &[SnapshotId],
     ) -> Result<(), CliError> {
         if !snapshots.is_empty() {
-            let seen = session.operator.review_snapshots(self.client, None).await?;
-            session.operator.change_dispositions((self.client, &seen), action, snapshots).await?;
+            let review = session.operator.review_snapshots(self.client, None).await?;
+            session.operator.change_dispositions((self.client, &review), action, snapshots).await?;
         }
         Ok(())
     }
@@ -261,13 +264,19 @@ enum Acceptance {
 /// all imports up to a lease, so no unrelated import may lie before the last replacement.
 fn acceptance(review: &SnapshotReview, steps: &OpenSteps<'_>) -> Acceptance {
     // These reasons come from measurements, which imports do not get.
-    let measured = [Reason::AtRisk, Reason::BeforeExclusion, Reason::HasMissingSource];
-    let loses_protection = steps.pairs.iter().any(|(original, _)| measured.iter().any(|reason| reason.keeps(original)));
+    let measured_reasons = [Reason::AtRisk, Reason::BeforeExclusion, Reason::HasMissingSource];
+    let loses_protection =
+        steps.pairs.iter().any(|(original, _)| measured_reasons.iter().any(|reason| reason.keeps(original)));
 
     let replacements: BTreeSet<SnapshotId> = steps.pairs.iter().map(|(_, replacement)| replacement.record.id).collect();
-    let waiting = review.snapshots.items.iter().filter(|it| Reason::Imported.keeps(it)).map(|it| &it.record);
+    let unaccepted_imports = review
+        .snapshots
+        .items
+        .iter()
+        .filter(|snapshot| Reason::Imported.keeps(snapshot))
+        .map(|snapshot| &snapshot.record);
     let (waiting_replacements, other_imports): (Vec<&SnapshotRecord>, Vec<&SnapshotRecord>) =
-        waiting.partition(|record| replacements.contains(&record.id));
+        unaccepted_imports.partition(|record| replacements.contains(&record.id));
     match waiting_replacements.iter().map(|record| record.commit.lease).max() {
         None => Acceptance::Unneeded,
         Some(_) if loses_protection => Acceptance::NeedsPreview,

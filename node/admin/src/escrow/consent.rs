@@ -43,8 +43,8 @@ struct Report {
 
 pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
     let mut session = args.data.open().await?;
-    let done = consent(&mut session.client, &args, output).await;
-    session.close(done).await
+    let result = consent(&mut session.client, &args, output).await;
+    session.close(result).await
 }
 
 async fn consent(client: &mut Client, args: &Args, output: Output) -> Result<(), CliError> {

@@ -116,19 +116,19 @@ fn in_parts(args: &Args, directory: &Path, output: Output) -> Result<(), CliErro
         return Err(CliError::usage(format!("--needed {needed} is more than --parts {count}")));
     }
     let paths: Vec<_> = (1..=count).map(|number| directory.join(format!("part-{number}"))).collect();
-    if let Some(there) = paths.iter().find(|path| path.exists()) {
-        return Err(CliError::invalid(format!("{} already exists: choose a new directory", text::safe_path(there))));
+    if let Some(existing) = paths.iter().find(|path| path.exists()) {
+        return Err(CliError::invalid(format!("{} already exists: choose a new directory", text::safe_path(existing))));
     }
     std::fs::create_dir_all(directory).map_err(|error| CliError::file("create", directory, &error))?;
     let seed = Zeroizing::new((&OsRandom as &dyn Rng).array::<32>());
     let key = EscrowKey(DecryptionKey::from_seed(&seed).public());
     for ((path, share), number) in paths.iter().zip(Sharks(needed).dealer(&*seed)).zip(1..) {
         let part = Zeroizing::new(PART.write(1, &KeyPart { key, needed, share: (&share).into() }));
-        let about = format!(
+        let heading = format!(
             "Part {number} of {count} of a Nuthatch escrow key. Any {needed} can decrypt backups: {}",
             command!("nuthatch escrow recover").as_written().line()
         );
-        write_new(path, &Zeroizing::new(format!("{about}\n\n{}\n\nPublic key:\n\n{key}\n", *part)))?;
+        write_new(path, &Zeroizing::new(format!("{heading}\n\n{}\n\nPublic key:\n\n{key}\n", *part)))?;
     }
     output.result(Report { key: key.to_string(), parts: paths, needed, words: None }, || key.to_string());
     output.note(&format!(

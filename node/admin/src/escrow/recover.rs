@@ -65,22 +65,22 @@ struct Report<'a> {
 }
 
 pub fn run(args: &Args, output: Output) -> Result<(), CliError> {
-    let requested = requested(&args.request)?;
-    let client = match (&args.client, &requested[..]) {
+    let clients = requested(&args.request)?;
+    let client = match (&args.client, &clients[..]) {
         (None, [only]) => only,
         (None, _) => {
             return Err(CliError::usage(format!(
                 "the request covers {} clients: choose one with --client",
-                requested.len()
+                clients.len()
             )));
         }
         (Some(wanted), _) => choose::choose(
-            &requested,
+            &clients,
             wanted,
             "client",
             "nuthatch client list",
-            |one| &one.name,
-            |one| one.client.to_string(),
+            |candidate| &candidate.name,
+            |candidate| candidate.client.to_string(),
         )?,
     };
     let secret = match &args.parts[..] {
@@ -90,17 +90,18 @@ pub fn run(args: &Args, output: Output) -> Result<(), CliError> {
     let name = text::safe(&client.name);
     let rings = open_rings(client, &secret)?;
 
-    let words: Vec<String> = rings.iter().map(|ring| ANSWER.write(1, ring)).collect();
-    let about = format!(
+    let encoded_rings: Vec<String> = rings.iter().map(|ring| ANSWER.write(1, ring)).collect();
+    let heading = format!(
         "This file decrypts the backups of {name}, client {}: {}",
         client.client,
         command!("nuthatch restore --kit-file").as_written().line()
     );
-    write_new(&args.output, &Zeroizing::new(format!("{about}\n\n{}\n", words.join("\n\n"))))?;
+    write_new(&args.output, &Zeroizing::new(format!("{heading}\n\n{}\n", encoded_rings.join("\n\n"))))?;
 
     let id = client.client.short();
-    let closed = client.rings.len() - rings.len();
-    let report = Report { name: &client.name, client: client.client.to_string(), output: &args.output, closed };
+    let undecrypted = client.rings.len() - rings.len();
+    let report =
+        Report { name: &client.name, client: client.client.to_string(), output: &args.output, closed: undecrypted };
     output.result(report, || {
         format!(
             "Wrote {}. Anyone who has it can decrypt the backups of {name} ({id}).\n\
@@ -155,22 +156,22 @@ struct Requested {
 /// Reads a request file, in which each line has a key ring and its client's name, and groups the rings by client.
 fn requested(path: &Path) -> Result<Vec<Requested>, CliError> {
     let text = input::read_long(path)?;
-    let mut all = Vec::<Requested>::new();
+    let mut clients = Vec::<Requested>::new();
     for line in text.lines().filter(|line| line.starts_with(REQUEST.prefix)) {
-        let (word, name) = line.split_once(' ').unwrap_or((line, ""));
-        let ring: WrappedRing = REQUEST.read(word).map_err(|error| CliError::invalid(error.to_string()))?;
+        let (encoded_ring, name) = line.split_once(' ').unwrap_or((line, ""));
+        let ring: WrappedRing = REQUEST.read(encoded_ring).map_err(|error| CliError::invalid(error.to_string()))?;
         // A client may have deposited invalid data, which must not spoil the request for the others.
         let Ok(KeyCertificate { client, .. }) = KeyCertificate::open(&ring.key_certificate) else { continue };
-        match all.last_mut().filter(|last| last.client == client) {
+        match clients.last_mut().filter(|last| last.client == client) {
             Some(last) => last.rings.push(ring),
-            None => all.push(Requested { client, name: name.trim().into(), rings: vec![ring] }),
+            None => clients.push(Requested { client, name: name.trim().into(), rings: vec![ring] }),
         }
     }
-    if all.is_empty() {
+    if clients.is_empty() {
         Err(CliError::invalid(format!("{} is not an escrow request", text::safe_path(path)))
             .hint(format!("An admin can create one: {}", command!("nuthatch escrow request").line())))
     } else {
-        Ok(all)
+        Ok(clients)
     }
 }
 

@@ -53,7 +53,7 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
             Some(wanted) => vec![clients::only_among(&session.operator.clients().await?, wanted)?.clone()],
             None => session.operator.clients().await?,
         };
-        let only = args.client.as_ref().and(clients.first()).map(|client| client.enrollment.client);
+        let only_client = args.client.as_ref().and(clients.first()).map(|client| client.enrollment.client);
         let mut text = String::new();
         let mut names = Vec::new();
         for enrollment in clients.into_iter().map(|client| client.enrollment) {
@@ -69,7 +69,7 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
         }
         // Record the export before the file exists, so that no export is missing from the audit log.
         if !names.is_empty() {
-            let record = EscrowExport { client: only, at: session.env().clock.now(), more: Default::default() };
+            let record = EscrowExport { client: only_client, at: session.env().clock.now(), more: Default::default() };
             session.operator.submit(vec![Payload::EscrowExport(record)]).await?;
         }
         Ok((text, names))

@@ -77,7 +77,7 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
 struct Change {
     /// None removes the domain's key.
     key: Option<EscrowKey>,
-    /// Makes `key` a recovery key.
+    /// Makes `new_key` a recovery key.
     binding_key: Option<BindingKey>,
     old_key: Option<EscrowKey>,
     was_recovery_key: bool,

@@ -20,11 +20,11 @@ pub(super) async fn give(
     job: &JobName,
     output: Output,
 ) -> Result<Exit, CliError> {
-    let to = Names::new(session).parse(&args.who).await?;
+    let selector = Names::new(session).parse(&args.who).await?;
     let is_selected = |client: &&ClientStatus| {
         let tags = client.health().map(|health| health.tags).unwrap_or_default();
         let member = Member { client: client.enrollment.client, domain: client.enrollment.domain, tags };
-        !client.is_ended() && member.is_selected(&to)
+        !client.is_ended() && member.is_selected(&selector)
     };
     let clients = session.operator.clients().await?;
     let selected: Vec<&ClientStatus> = clients.iter().filter(is_selected).collect();
@@ -43,7 +43,7 @@ pub(super) async fn give(
                 .hint("Upgrade nuthatch there, or give the order to the other machines only."));
         }
     }
-    let order = session.operator.order_job(to, job, args.timing.expires).await?;
+    let order = session.operator.order_job(selector, job, args.timing.expires).await?;
     await_results(session, &order, &args.who, args.timing.wait, output).await
 }
 

@@ -40,17 +40,21 @@ const POLL_MAX: Duration = Duration::from_secs(3);
 
 /// Runs an `order` subcommand.
 pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
-    let (args, task, lasts) = match &command {
-        Command::List(home) => return OperatorSession::with(home, async |it| list(it, output).await).await,
+    let (args, task, pause_length) = match &command {
+        Command::List(home) => return OperatorSession::with(home, async |session| list(session, output).await).await,
         Command::Show(args) => {
-            return OperatorSession::with(&args.home, async |it| show(it, args, output).await).await;
+            return OperatorSession::with(&args.home, async |session| show(session, args, output).await).await;
         }
         Command::Restore(args) => return restore::run(args, output).await,
         Command::BackUp(BackUpArgs { order, job: Some(job) }) => {
-            return OperatorSession::with(&order.home, async |it| job::give(it, order, job, output).await).await;
+            return OperatorSession::with(&order.home, async |session| job::give(session, order, job, output).await)
+                .await;
         }
         Command::Diagnose(DiagnoseArgs { order, run: Some(run) }) => {
-            return OperatorSession::with(&order.home, async |it| diagnose::give(it, order, *run, output).await).await;
+            return OperatorSession::with(&order.home, async |session| {
+                diagnose::give(session, order, *run, output).await
+            })
+            .await;
         }
         Command::BackUp(args) => (&args.order, Task::BackUp, None),
         Command::Resume(args) => (args, Task::Resume, None),
@@ -61,7 +65,8 @@ pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
         Command::Pause(args) => (&args.order, Task::Resume, Some(args.lasts)),
     };
     OperatorSession::with(&args.home, async |session| {
-        let task = lasts.map_or(task, |lasts| Task::Pause(session.env().clock.now().plus_secs(lasts.as_secs())));
+        let task = pause_length
+            .map_or(task, |pause_length| Task::Pause(session.env().clock.now().plus_secs(pause_length.as_secs())));
         give(session, args, task, output).await
     })
     .await
@@ -74,11 +79,11 @@ async fn give(session: &OperatorSession, args: &OrderArgs, task: Task, output: O
     } else {
         args.who.clone()
     };
-    let to = Names::new(session).parse(&who).await?;
-    if task == Task::Diagnose && !matches!(to, Selector::Client(_)) {
+    let selector = Names::new(session).parse(&who).await?;
+    if task == Task::Diagnose && !matches!(selector, Selector::Client(_)) {
         return Err(CliError::usage("`order diagnose` works on one client at a time").hint("Write client:NAME."));
     }
-    let order = session.operator.order(to, task, args.timing.expires).await?;
+    let order = session.operator.order(selector, task, args.timing.expires).await?;
     await_results(session, &order, &who, args.timing.wait, output).await
 }
 
@@ -91,12 +96,12 @@ async fn await_results(
     output: Output,
 ) -> Result<Exit, CliError> {
     let clock = &session.env().clock;
-    let give_up = clock.monotonic().saturating_add(wait);
-    let mut pause = POLL_FIRST;
-    let mut display = progress::Display::new(clock.monotonic());
+    let deadline = clock.monotonic().saturating_add(wait);
+    let mut poll_interval = POLL_FIRST;
+    let mut activity_printer = progress::Display::new(clock.monotonic());
     loop {
-        let found = session.operator.orders(Some(order.id)).await?.pop();
-        let (_, status) = found.ok_or_else(|| {
+        let listed = session.operator.orders(Some(order.id)).await?.pop();
+        let (_, status) = listed.ok_or_else(|| {
             CliError::not_found("the order was issued, but it applies to no client that you may view")
         })?;
         let selected_clients = status.done + status.failed + status.waiting;
@@ -104,13 +109,13 @@ async fn await_results(
             return Err(CliError::not_found(format!("no client matches {who:?}"))
                 .hint(format!("{} lists the clients and their tags.", command!("nuthatch client list"))));
         }
-        if status.waiting == 0 || clock.monotonic() >= give_up {
+        if status.waiting == 0 || clock.monotonic() >= deadline {
             return Ok(print_results(session, order, &status, output).await);
         }
         if matches!(order.task, Task::BackUp | Task::Restore) && !output.is_json() {
-            display.update(session, &status, output).await;
+            activity_printer.update(session, &status, output).await;
         }
-        clock.sleep(pause).await;
-        pause = POLL_MAX.min(pause * 3 / 2);
+        clock.sleep(poll_interval).await;
+        poll_interval = POLL_MAX.min(poll_interval * 3 / 2);
     }
 }

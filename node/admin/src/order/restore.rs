@@ -66,7 +66,8 @@ impl Report {
     /// The lines that follow the table of results.
     pub(super) fn text(&self, status: &OrderStatus) -> String {
         let source = format!("\nSource: {}:{}", text::safe(&self.snapshot), text::safe_path(&self.path));
-        let has_restored = status.clients.iter().any(|(.., answer)| answer.as_ref().is_some_and(|it| it.run.files > 0));
+        let has_restored =
+            status.clients.iter().any(|(.., answer)| answer.as_ref().is_some_and(|answer| answer.run.files > 0));
         if status.failed > 0 && !has_restored {
             return source;
         }
@@ -117,9 +118,9 @@ fn warn_of_holds(client: &ClientStatus, output: Output) {
 
 /// Parses `[SNAPSHOT:]PATH`. A colon after a leading slash or a drive letter belongs to the path.
 pub fn parse_restore_source(text: &std::ffi::OsStr) -> Result<RestoreSource, CliError> {
-    let whole = from_typed(text);
-    let address = if whole.is_absolute() {
-        SnapshotAddress { snapshot: SnapshotRef::Latest, path: Some(whole) }
+    let whole_as_path = from_typed(text);
+    let address = if whole_as_path.is_absolute() {
+        SnapshotAddress { snapshot: SnapshotRef::Latest, path: Some(whole_as_path) }
     } else {
         SnapshotAddress::parse(text)
     };

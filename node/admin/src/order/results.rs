@@ -116,25 +116,31 @@ impl OrderReport {
 }
 
 pub(super) async fn show(session: &OperatorSession, args: &ShowArgs, output: Output) -> Result<Exit, CliError> {
-    let all = session.operator.orders(None).await?;
-    let (order, status) =
-        // Orders have no names, so a line break stands in for one and only the id is matched.
-        choose::choose(&all, &args.order, "order", "nuthatch order list", |_| "\n", |(order, _)| order.id.to_string())?;
+    let orders = session.operator.orders(None).await?;
+    // Orders have no names, so a line break stands in for one and only the id is matched.
+    let (order, status) = choose::choose(
+        &orders,
+        &args.order,
+        "order",
+        "nuthatch order list",
+        |_| "\n",
+        |(order, _)| order.id.to_string(),
+    )?;
     Ok(print_results(session, order, status, output).await)
 }
 
 pub(super) async fn list(session: &OperatorSession, output: Output) -> Result<Exit, CliError> {
-    let all = session.operator.orders(None).await?;
+    let statuses_by_order = session.operator.orders(None).await?;
     let names = Names::new(session);
-    let statuses: Vec<&OrderStatus> = all.iter().map(|(_, status)| status).collect();
+    let statuses: Vec<&OrderStatus> = statuses_by_order.iter().map(|(_, status)| status).collect();
     let authors = Authors::of(session, &statuses).await;
-    let machines = Machines::fetch(session, all.iter().any(|(_, status)| status.waiting > 0)).await;
+    let machines = Machines::fetch(session, statuses_by_order.iter().any(|(_, status)| status.waiting > 0)).await;
     let report = |(order, status): &(Order, OrderStatus)| OrderReport::new(session, order, status, &authors, &machines);
-    let orders: Vec<OrderReport> = all.iter().map(report).collect();
+    let orders: Vec<OrderReport> = statuses_by_order.iter().map(report).collect();
 
     let header = ["ORDER", "ISSUED", "BY", "TASK", "CLIENTS", "DONE", "FAILED", "RUNNING", "WAITING"];
     let mut rows = vec![header.map(String::from).to_vec()];
-    for ((order, _), report) in all.iter().zip(&orders) {
+    for ((order, _), report) in statuses_by_order.iter().zip(&orders) {
         let mut row = vec![
             order.id.short(),
             human::time(order.given),
@@ -146,7 +152,11 @@ pub(super) async fn list(session: &OperatorSession, output: Output) -> Result<Ex
         rows.push(row);
     }
     output.result(ListReport { orders }, || {
-        if all.is_empty() { "There are no recent orders.".into() } else { human::columns(&rows, &[5, 6, 7, 8]) }
+        if statuses_by_order.is_empty() {
+            "There are no recent orders.".into()
+        } else {
+            human::columns(&rows, &[5, 6, 7, 8])
+        }
     });
     Ok(Exit::Success)
 }

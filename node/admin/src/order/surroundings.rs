@@ -42,8 +42,8 @@ pub(super) struct Machines {
 impl Machines {
     /// Lists the clients if any is awaited. The list is empty if that fails, because the orders matter more.
     pub async fn fetch(session: &OperatorSession, is_any_awaited: bool) -> Self {
-        let all = if is_any_awaited { session.operator.clients().await.unwrap_or_default() } else { Vec::new() };
-        Self { all, now: session.env().clock.now() }
+        let clients = if is_any_awaited { session.operator.clients().await.unwrap_or_default() } else { Vec::new() };
+        Self { all: clients, now: session.env().clock.now() }
     }
 
     /// The machines that are executing an order.

@@ -119,8 +119,8 @@ impl<'a> Amendment<'a> {
         let records = session.operator.storages_and_domains().await?;
         // Viewers and operators may make a plan, but cannot read the targets' records. An owner, who sees no policies
         // and would get a wrong plan, is refused here.
-        let reported = if is_dry { session.operator.call(wire::Status {}).await?.target_ids() } else { None };
-        let targets = match reported {
+        let reported_targets = if is_dry { session.operator.call(wire::Status {}).await?.target_ids() } else { None };
+        let targets = match reported_targets {
             Some(ids) => ids,
             None => session.operator.targets().await?.iter().map(|target| Target::id_of(&target.name)).collect(),
         };
@@ -160,15 +160,15 @@ impl<'a> Amendment<'a> {
         &self,
         change: &(dyn Fn(&Policies) -> Result<Policies, Failure> + Sync),
     ) -> Result<Outcome, Failure> {
-        let known = &self.known;
+        let references = &self.known;
         let clients = self.names.clients().await.unwrap_or_default();
-        let mut checked = |before: &Policies| {
+        let mut checked_change = |before: &Policies| {
             let after = change(before)?;
-            check(before, &after, known, clients)?;
+            check(before, &after, references, clients)?;
             policy::check_job_names(before, &after).map_err(Failure::invalid)?;
             Ok(after)
         };
-        Box::pin(self.make(Revision::Derived(&mut checked))).await
+        Box::pin(self.make(Revision::Derived(&mut checked_change))).await
     }
 
     /// Replaces all policies, even if the current ones cannot be read. Returns whether the new ones differ.
@@ -272,7 +272,7 @@ fn revised(before: &Policies, revision: &mut Revision<'_>) -> Result<Policies, F
 
 /// Rejects changed policies with settings that clients could not apply, or that name an unknown storage or a new,
 /// unknown alert target.
-fn check(before: &Policies, after: &Policies, known: &Known, clients: &[ClientStatus]) -> Result<(), Failure> {
+fn check(before: &Policies, after: &Policies, references: &Known, clients: &[ClientStatus]) -> Result<(), Failure> {
     let changed = after.iter().filter(|(selector, layer)| before.get(selector) != Some(layer));
     for (selector, layer) in changed {
         policy::check(selector, layer, before.get(selector)).map_err(Failure::invalid)?;
@@ -285,11 +285,12 @@ fn check(before: &Policies, after: &Policies, known: &Known, clients: &[ClientSt
         if let Some(Given::One(name)) = layer.settings.get("storage").map(|setting| &setting.value)
             && name != "default"
         {
-            check_policy_value(&Vec::from_iter(known.records.storages().cloned()), name)?;
+            check_policy_value(&Vec::from_iter(references.records.storages().cloned()), name)?;
         }
-        let named_before = BTreeSet::from_iter(notified(before.get(selector)));
-        let mut new = notified(Some(layer)).iter().filter(|name| *name != "*" && !named_before.contains(name));
-        if let Some(name) = new.find(|name| !known.targets.contains(&Target::id_of(name))) {
+        let earlier_targets = BTreeSet::from_iter(notified(before.get(selector)));
+        let mut new_targets =
+            notified(Some(layer)).iter().filter(|name| *name != "*" && !earlier_targets.contains(name));
+        if let Some(name) = new_targets.find(|name| !references.targets.contains(&Target::id_of(name))) {
             return Err(Failure::not_found(format!(
                 "there is no target {name:?}: {} lists the alert targets",
                 command!("nuthatch alert targets").as_written()
@@ -311,14 +312,13 @@ fn notified(layer: Option<&Layer>) -> &[String] {
 fn repeat(failure: Failure) -> CliError {
     let words: Vec<String> =
         std::env::args_os().skip(1).map(|word| text::word(&word.to_string_lossy()).into_owned()).collect();
-    let again = format!("nuthatch {}", words.join(" "));
+    let command_line = format!("nuthatch {}", words.join(" "));
     match failure.code {
         Code::Unavailable => {
-            CliError::retry(failure.message).hint(format!("When the cluster has a quorum again, run: {again}"))
+            CliError::retry(failure.message).hint(format!("When the cluster has a quorum again, run: {command_line}"))
         }
-        Code::Retry => {
-            CliError::from(failure).hint(format!("The change may have been saved. It is safe to repeat: {again}"))
-        }
+        Code::Retry => CliError::from(failure)
+            .hint(format!("The change may have been saved. It is safe to repeat: {command_line}")),
         _ => failure.into(),
     }
 }
@@ -326,7 +326,7 @@ fn repeat(failure: Failure) -> CliError {
 /// Compares two sets of policies.
 #[env::boxed]
 pub async fn differences(names: &Names<'_>, before: &Policies, after: &Policies) -> Vec<Difference> {
-    let mut found = Vec::new();
+    let mut differences = Vec::new();
     for selector in before.keys().chain(after.keys()).collect::<BTreeSet<_>>() {
         let [old, new] =
             [before, after].map(|policies| policies.get(selector).map(policy_text::lines).unwrap_or_default());
@@ -342,19 +342,19 @@ pub async fn differences(names: &Names<'_>, before: &Policies, after: &Policies)
             removed = old;
             added = new;
         }
-        found.push(Difference { who: names.show(selector).await, removed, added });
+        differences.push(Difference { who: names.show(selector).await, removed, added });
     }
-    found
+    differences
 }
 
 /// Formats differences as whole lines, with `-` and `+` as in a diff.
 pub fn differences_text(differences: &[Difference]) -> String {
-    let mut shown = String::new();
+    let mut diff = String::new();
     for Difference { who, removed, added } in differences {
-        shown += &format!("{}\n", text::safe(who));
+        diff += &format!("{}\n", text::safe(who));
         for (sign, lines) in [('-', removed), ('+', added)] {
-            shown.extend(lines.iter().map(|line| format!("  {sign} {}\n", text::safe(line))));
+            diff.extend(lines.iter().map(|line| format!("  {sign} {}\n", text::safe(line))));
         }
     }
-    shown
+    diff
 }

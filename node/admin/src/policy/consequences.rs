@@ -44,14 +44,14 @@ impl Consequences {
         let affected = self.preview.affected.as_ref();
         ConsequencesReport {
             clients: affected.map(|machines| machines.len() as u64),
-            expiring: self.expiring.as_ref().filter(|it| it.unchecked == 0).map(Expiring::at_most),
+            expiring: self.expiring.as_ref().filter(|expiring| expiring.unchecked == 0).map(Expiring::at_most),
             effects: affected.map(|_| self.effects()),
         }
     }
 
     /// The lines that follow a command's summary.
     pub(super) fn text(&self) -> String {
-        let expiring = self.expiring.as_ref().map(|it| it.text(self.is_dry)).unwrap_or_default();
+        let expiring = self.expiring.as_ref().map(|expiring| expiring.text(self.is_dry)).unwrap_or_default();
         expiring + &effects::terminal_text(&self.effects())
     }
 

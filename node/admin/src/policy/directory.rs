@@ -89,7 +89,9 @@ const RESERVED: &str = r#"%/\:*?"<>|"#;
 /// The relative path of the file for the policy `who`.
 pub(super) fn file_of(who: &str) -> PathBuf {
     let reserved = if cfg!(windows) { RESERVED } else { "%/" };
-    let escaped = |name: &str| reserved.chars().fold(name.to_owned(), |name, it| name.replace(it, &escape(it)));
+    let escaped = |name: &str| {
+        reserved.chars().fold(name.to_owned(), |name, character| name.replace(character, &escape(character)))
+    };
     who.split_once(':')
         .map_or_else(|| "cluster.toml".into(), |(kind, name)| Path::new(kind).join(escaped(name) + ".toml"))
 }
@@ -98,9 +100,12 @@ fn escape(character: char) -> String {
     format!("%{:02X}", u32::from(character))
 }
 
-/// Reverses the escaping of `file_of`. The percent sign comes last, so that nothing is unescaped twice.
+/// Reverses the escaping of `policy_file_path`. The percent sign comes last, so that nothing is unescaped twice.
 fn unescaped(name: &str) -> String {
-    RESERVED.chars().rev().fold(name.to_owned(), |name, it| name.replace(&escape(it), &it.to_string()))
+    RESERVED
+        .chars()
+        .rev()
+        .fold(name.to_owned(), |name, character| name.replace(&escape(character), &character.to_string()))
 }
 
 /// Lists the policy files in a directory, each with its selector. A TOML file at any other path is an error.
@@ -109,17 +114,17 @@ fn unescaped(name: &str) -> String {
 fn files_in(dir: &Path, skipped: &mut Vec<String>) -> Result<Vec<(PathBuf, String)>, CliError> {
     let list = |dir: &Path| {
         let paths: io::Result<Vec<PathBuf>> =
-            fs::read_dir(dir).and_then(|all| all.map(|entry| Ok(entry?.path())).collect());
+            fs::read_dir(dir).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
         paths.map_err(|error| CliError::file("read", dir, &error))
     };
-    let mut found = Vec::new();
-    let mut all = list(dir)?;
+    let mut policy_files = Vec::new();
+    let mut entries = list(dir)?;
     let is_hidden = |path: &Path| path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
-    for below in all.clone().iter().filter(|path| path.is_dir() && !is_hidden(path)) {
-        all.extend(list(below)?);
+    for subdirectory in entries.clone().iter().filter(|path| path.is_dir() && !is_hidden(path)) {
+        entries.extend(list(subdirectory)?);
     }
-    all.sort();
-    for path in all {
+    entries.sort();
+    for path in entries {
         let relative =
             path.strip_prefix(dir).unwrap_or(&path).to_string_lossy().replace(std::path::MAIN_SEPARATOR, "/");
         let toml_name = relative.rsplit_once('.').filter(|(_, ending)| ending.eq_ignore_ascii_case("toml"));
@@ -144,9 +149,9 @@ fn files_in(dir: &Path, skipped: &mut Vec<String>) -> Result<Vec<(PathBuf, Strin
                     .hint("Use cluster.toml, domain/NAME.toml, tag/NAME.toml or client/NAME.toml."));
             }
         };
-        found.push((path, who));
+        policy_files.push((path, who));
     }
-    Ok(found)
+    Ok(policy_files)
 }
 
 pub async fn apply(args: ApplyArgs, output: Output) -> Result<Exit, CliError> {
@@ -170,15 +175,16 @@ async fn apply_files(session: &OperatorSession, args: &ApplyArgs, output: Output
         let differs = amendment.replace(policies, output).await?;
         return Ok(if differs && args.exit_code { Exit::Failed } else { Exit::Success });
     }
-    let keeps_all = |now: &Policies| match now.keys().filter(|selector| !policies.contains_key(selector)).count() {
-        0 => Ok(policies.clone()),
-        count => Err(Failure::invalid(format!(
-            "{} has no file for {count} of the current policies, which would be removed: preview the change with \
+    let refuse_removals =
+        |current: &Policies| match current.keys().filter(|selector| !policies.contains_key(selector)).count() {
+            0 => Ok(policies.clone()),
+            count => Err(Failure::invalid(format!(
+                "{} has no file for {count} of the current policies, which would be removed: preview the change with \
              --dry-run, then add --yes",
-            args.dir.display()
-        ))),
-    };
-    amendment.of_all(keeps_all, output).await?;
+                args.dir.display()
+            ))),
+        };
+    amendment.of_all(refuse_removals, output).await?;
     Ok(Exit::Success)
 }
 
@@ -190,12 +196,12 @@ pub async fn export(args: ExportArgs, output: Output) -> Result<(), CliError> {
 async fn export_files(session: &OperatorSession, args: &ExportArgs, output: Output) -> Result<(), CliError> {
     let (number, policies) = session.operator.policies().await?;
     let names = Names::new(session);
-    let mut wanted = Vec::new();
+    let mut planned_files = Vec::new();
     for (selector, layer) in &policies {
-        wanted.push((args.dir.join(file_of(&names.show(selector).await)), layer));
+        planned_files.push((args.dir.join(file_of(&names.show(selector).await)), layer));
     }
     if protocol::system::System::CURRENT.ignores_case() {
-        refuse_case_collisions(&wanted)?;
+        refuse_case_collisions(&planned_files)?;
     }
 
     let existing = if args.dir.exists() { files_in(&args.dir, &mut Vec::new())? } else { Vec::new() };
@@ -205,16 +211,16 @@ async fn export_files(session: &OperatorSession, args: &ExportArgs, output: Outp
     for (path, _) in existing {
         // A file with the same settings is left alone, so that it keeps its comments.
         let layer = input::read_list(&path).ok().and_then(|text| policy_text::read(&text).ok());
-        if layer.is_some_and(|layer| wanted.contains(&(path.clone(), &layer))) {
+        if layer.is_some_and(|layer| planned_files.contains(&(path.clone(), &layer))) {
             unchanged.push(path);
-        } else if wanted.iter().any(|(file, _)| *file == path) {
+        } else if planned_files.iter().any(|(file, _)| *file == path) {
             would.push(format!("replace {}", path.display()));
         } else {
             would.push(format!("remove {}", path.display()));
             obsolete.push(path);
         }
     }
-    let files = wanted.iter().map(|(path, _)| path.to_string_lossy().into_owned()).collect();
+    let files = planned_files.iter().map(|(path, _)| path.to_string_lossy().into_owned()).collect();
     let report = ExportReport { acted: true, number, files };
     // An export that only creates files needs no confirmation.
     if !choose::decided(output, args.yes || would.is_empty(), &would, &report) {
@@ -225,10 +231,10 @@ async fn export_files(session: &OperatorSession, args: &ExportArgs, output: Outp
     for path in &obsolete {
         fs::remove_file(path).map_err(|error| CliError::file("remove", path, &error))?;
     }
-    for (path, layer) in wanted.iter().filter(|(path, _)| !unchanged.contains(path)) {
+    for (path, layer) in planned_files.iter().filter(|(path, _)| !unchanged.contains(path)) {
         replace(path, &policy_text::write(layer)).map_err(|error| CliError::file("write", path, &error))?;
     }
-    let files = human::counted(wanted.len() as u64, "file");
+    let files = human::counted(planned_files.len() as u64, "file");
     output.result(report, || format!("Exported policy revision {number} to {} ({files}).", args.dir.display()));
     Ok(())
 }

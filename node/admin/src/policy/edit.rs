@@ -39,26 +39,26 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
 async fn edit(session: &OperatorSession, args: &Args, output: Output) -> Result<(), CliError> {
     let amendment = Amendment::begin(session, &args.amend).await?;
     let who = amendment.names.parse(&args.who).await?;
-    let shown = session.operator.policies().await?.1.remove(&who).unwrap_or_default();
+    let original = session.operator.policies().await?.1.remove(&who).unwrap_or_default();
     let create_file = || {
         let (mut file, path) = tempfile::Builder::new().prefix("policy-").suffix(".toml").tempfile()?.keep()?;
-        write!(file, "{HEADER}{}", policy_text::write(&shown)).map(|()| path)
+        write!(file, "{HEADER}{}", policy_text::write(&original)).map(|()| path)
     };
     let path = create_file().map_err(|error| CliError::file("create a file in", &std::env::temp_dir(), &error))?;
-    let done = async {
-        let ended = tokio::process::Command::from(editor(&path)).status().await;
-        if !ended.is_ok_and(|ended| ended.success()) {
+    let edit_and_save = async {
+        let status = tokio::process::Command::from(editor(&path)).status().await;
+        if !status.is_ok_and(|status| status.success()) {
             return Err(CliError::cancelled("the editor failed; nothing was changed"));
         }
-        let written = policy_text::read(&input::read_list(&path)?).map_err(CliError::invalid)?;
+        let edited = policy_text::read(&input::read_list(&path)?).map_err(CliError::invalid)?;
         // The policy may already equal the edited one, which is no conflict.
-        let change = |layer: &mut Layer| match std::mem::replace(layer, written.clone()) {
-            current if current == shown || current == written => Ok(()),
+        let change = |layer: &mut Layer| match std::mem::replace(layer, edited.clone()) {
+            current if current == original || current == edited => Ok(()),
             _ => Err(Failure::invalid("someone else changed this policy while you edited it; nothing was changed")),
         };
         amendment.of_one(&who, change, output).await
     };
-    done.await.map_err(|error| error.hint(format!("Your edits are saved in {}.", path.display())))?;
+    edit_and_save.await.map_err(|error| error.hint(format!("Your edits are saved in {}.", path.display())))?;
     let _ = std::fs::remove_file(path);
     Ok(())
 }

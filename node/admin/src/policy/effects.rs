@@ -246,12 +246,12 @@ fn paragraph(sentences: &str, reports: &[EffectReport]) -> Paragraph {
 
 /// The paragraphs that a command adds to its summary, each after a blank line.
 pub fn terminal_text(reports: &[EffectReport]) -> String {
-    let mut shown = String::new();
+    let mut rendered = String::new();
     for Paragraph { text, machines, advice, .. } in paragraphs(reports) {
-        shown += &format!("\n\n{text}\n  Machines: {machines}");
-        shown.extend(advice.map(|step| format!("\n  {}", advice::render_for_fleet(&step))));
+        rendered += &format!("\n\n{text}\n  Machines: {machines}");
+        rendered.extend(advice.map(|step| format!("\n  {}", advice::render_for_fleet(&step))));
     }
-    shown
+    rendered
 }
 
 #[cfg(test)]

@@ -39,10 +39,10 @@ impl Expiring {
         let mut totals = Self::default();
         let deadline = clock.monotonic() + TIMEOUT;
         for RetentionChange { machine, rules } in &preview.retention {
-            let left = deadline.saturating_sub(clock.monotonic());
+            let time_left = deadline.saturating_sub(clock.monotonic());
             let review =
-                tokio::time::timeout(left, session.operator.review_snapshots(machine.client, Some(rules.clone())));
-            let review = if left.is_zero() { None } else { review.await.ok().and_then(Result::ok) };
+                tokio::time::timeout(time_left, session.operator.review_snapshots(machine.client, Some(rules.clone())));
+            let review = if time_left.is_zero() { None } else { review.await.ok().and_then(Result::ok) };
             let Some(review) = review else {
                 totals.unchecked += 1;
                 continue;

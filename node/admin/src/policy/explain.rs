@@ -91,14 +91,14 @@ pub struct ClientPolicies {
 
 impl ClientPolicies {
     /// Fetches the policies of the client with this name or id.
-    pub async fn load(home: &HomeArgs, wanted: &str) -> Result<Self, CliError> {
-        OperatorSession::with(home, async |session| Self::find(session, wanted).await).await
+    pub async fn load(home: &HomeArgs, name_or_id: &str) -> Result<Self, CliError> {
+        OperatorSession::with(home, async |session| Self::find(session, name_or_id).await).await
     }
 
-    async fn find(session: &OperatorSession, wanted: &str) -> Result<Self, CliError> {
+    async fn find(session: &OperatorSession, name_or_id: &str) -> Result<Self, CliError> {
         let names = Names::new(session);
         let (number, policies) = session.operator.policies().await?;
-        let client = clients::among(names.clients().await?, wanted)?;
+        let client = clients::among(names.clients().await?, name_or_id)?;
         Ok(Self::new(&names, client.enrollment.name.clone(), number, Layers::as_read_by(&policies, client)).await)
     }
 
@@ -118,7 +118,7 @@ impl ClientPolicies {
             return if *origin == Origin::Token { "token" } else { "default" }.into();
         };
         let mut named_layers = self.layers.layers.iter().zip(&self.who);
-        let who = named_layers.find(|((of, _), _)| of == selector).map_or("", |(_, who)| who);
+        let who = named_layers.find(|((layer_selector, _), _)| layer_selector == selector).map_or("", |(_, who)| who);
         path.as_ref().map_or_else(|| who.into(), |path| format!("{who} at {}", shown_value(path)))
     }
 
@@ -138,7 +138,7 @@ impl ClientPolicies {
     /// Whether the layer `origin` has set this for the job. Otherwise the job inherits it from the plain settings.
     pub fn is_set_for(&self, job: &JobName, field: &str, origin: &Origin, item: Option<&str>) -> bool {
         let Origin::Policy(selector, None) = origin else { return false };
-        let layer = self.layers.layers.iter().find(|(of, _)| of == selector);
+        let layer = self.layers.layers.iter().find(|(layer_selector, _)| layer_selector == selector);
         let setting = layer.and_then(|(_, layer)| layer.settings.get(&JobKey::of(field, job)));
         setting.is_some_and(|setting| match &setting.value {
             Value::One(text) => item == Some(text.as_str()),
@@ -177,13 +177,13 @@ pub fn absolute(path: &str) -> Result<PathBuf, CliError> {
 fn split_path(text: &str) -> (&str, Option<&str>) {
     let text = text.strip_prefix("client:").filter(|rest| !rest.starts_with('/')).unwrap_or(text);
     let mut splits = text.match_indices(':').map(|(at, _)| (&text[..at], &text[at + 1..]));
-    let found = splits.find(|(_, path)| from_typed(path.as_ref()).is_absolute());
-    found.map_or((text, None), |(name, path)| (name, Some(path)))
+    let name_and_path = splits.find(|(_, path)| from_typed(path.as_ref()).is_absolute());
+    name_and_path.map_or((text, None), |(name, path)| (name, Some(path)))
 }
 
 pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
-    let (wanted, path) = split_path(&args.client);
-    let client = ClientPolicies::load(&args.home, wanted).await?;
+    let (name_or_id, path) = split_path(&args.client);
+    let client = ClientPolicies::load(&args.home, name_or_id).await?;
     let job = args.job.clone().unwrap_or_default();
     let resolved = client.layers_of(&job)?.resolve_at(&absolute(path.unwrap_or("/"))?);
 
@@ -196,11 +196,11 @@ pub(super) async fn run(args: Args, output: Output) -> Result<(), CliError> {
     note_ignored_settings(&report, output);
     if path.is_none() && !report.paths.is_empty() {
         let paths: Vec<String> = report.paths.iter().map(|path| shown_value(path)).collect();
-        let explain = command!("nuthatch policy explain {}:PATH", wanted).line();
+        let explain = command!("nuthatch policy explain {}:PATH", name_or_id).line();
         output.note(&format!("These paths have their own settings: {}. To see them, run: {explain}", paths.join(", ")));
     }
     if args.job.is_none() && report.jobs != [job.as_str()] {
-        let explain = command!("nuthatch policy explain {} --job NAME", wanted).line();
+        let explain = command!("nuthatch policy explain {} --job NAME", name_or_id).line();
         output.note(&format!("To see the settings of a job, run: {explain}"));
     }
     let beyond_limit = client.layers.named_jobs().into_iter().skip(JOBS_MAX);

@@ -60,7 +60,9 @@ fn describe(field: &Field) -> String {
     if !field.default.is_empty() {
         text += &format!("    Default: {}\n", field.default.join(" "));
     }
-    for system in [System::Windows, System::MacOs].into_iter().filter(|it| field.default_on(*it) != field.default) {
+    for system in
+        [System::Windows, System::MacOs].into_iter().filter(|system| field.default_on(*system) != field.default)
+    {
         let values: Vec<String> = field.default_on(system).iter().map(|value| shown_value(value)).collect();
         text += &format!("    Default on {}: {}\n", system.name(), values.join(", "));
     }

@@ -49,8 +49,8 @@ pub(super) async fn plan(
     let mut client_files = BTreeMap::new();
     let mut shared_names = Vec::new();
     for (path, who) in files {
-        let wrong = |why: String| CliError::invalid(format!("{}: {why}", path.display()));
-        let layer = policy_text::read(&input::read_list(&path)?).map_err(wrong)?;
+        let invalid_file = |why: String| CliError::invalid(format!("{}: {why}", path.display()));
+        let layer = policy_text::read(&input::read_list(&path)?).map_err(invalid_file)?;
         let machine = who.strip_prefix("client:");
         if let Some(name) = machine {
             client_files.insert(name.to_owned(), layer.clone());
@@ -60,7 +60,7 @@ pub(super) async fn plan(
             // No machine has this name, or several do.
             (Err(error), Some(name)) if matches!(error.code, ErrorCode::NotFound | ErrorCode::Invalid) => {
                 // A mistake in the file must not wait for the day on which it finds its machine.
-                policy::check(&Selector::Client(ClientId([0; 16])), &layer, None).map_err(wrong)?;
+                policy::check(&Selector::Client(ClientId([0; 16])), &layer, None).map_err(invalid_file)?;
                 if error.code == ErrorCode::NotFound {
                     unapplied.not_enrolled.push(who.clone());
                 } else {
@@ -68,11 +68,11 @@ pub(super) async fn plan(
                 }
                 continue;
             }
-            (Err(error), _) => return Err(wrong(error.message)),
+            (Err(error), _) => return Err(invalid_file(error.message)),
         };
-        policy::check(&selector, &layer, before.get(&selector)).map_err(wrong)?;
+        policy::check(&selector, &layer, before.get(&selector)).map_err(invalid_file)?;
         if policies.insert(selector, layer).is_some() {
-            return Err(wrong("another file defines the same policy".into()));
+            return Err(invalid_file("another file defines the same policy".into()));
         }
     }
 

@@ -143,15 +143,17 @@ fn clear(section: &mut Layer, path: Option<&str>, named_job: Option<&JobName>) {
 
 /// Returns the settings that a preset gives to a job, and those that the job cannot have.
 fn preset_for(name: Option<&str>, job: &JobName) -> Result<(Layer, Layer), CliError> {
-    let Some((name, text)) = policy_text::PRESETS.iter().find(|(known, _)| name == Some(known)) else {
+    let Some((name, text)) = policy_text::PRESETS.iter().find(|(preset_name, _)| name == Some(preset_name)) else {
         return Ok(Default::default());
     };
     let preset = policy_text::read(text).map_err(CliError::invalid)?;
     if job.is_main() {
         return Ok((preset, Layer::default()));
     }
-    if let Some(own) = JobKey::jobs_in(&preset).first() {
-        return Err(CliError::usage(format!("the preset {name} defines its own job, {own}")).hint("Leave out --job."));
+    if let Some(own_job) = JobKey::jobs_in(&preset).first() {
+        return Err(
+            CliError::usage(format!("the preset {name} defines its own job, {own_job}")).hint("Leave out --job.")
+        );
     }
     Ok(policy::divide_for_job(preset))
 }

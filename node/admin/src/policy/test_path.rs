@@ -194,7 +194,7 @@ fn matching_pattern(layers: &Layers, base: &Path, path: &Path, is_dir: bool) -> 
     // The pattern may come from the settings of any directory above the path.
     for ancestor in path.ancestors() {
         let resolved = layers.resolve_at(ancestor);
-        let index = resolved.values().exclude.iter().rposition(|known| *known == pattern);
+        let index = resolved.values().exclude.iter().rposition(|listed| *listed == pattern);
         if let Some(item) = index.and_then(|index| resolved.items("exclude").get(index)) {
             return Ok(Some(if excludes {
                 Rule::excluding("exclude", item)

@@ -89,9 +89,10 @@ struct TrustReport {
 
 pub async fn trust(args: &TrustArgs, output: Output) -> Result<(), CliError> {
     OperatorSession::with(&args.change.home, async |session| {
-        let before = session.operator.keyset().await?.1.release_key().filter(|before| Some(*before) != args.key);
+        let replaced_key =
+            session.operator.keyset().await?.1.release_key().filter(|replaced_key| Some(*replaced_key) != args.key);
         let mut would = Vec::from_iter(
-            before.map(|key| format!("stop clients from installing releases signed by {}", key.short())),
+            replaced_key.map(|key| format!("stop clients from installing releases signed by {}", key.short())),
         );
         would.push(match args.key {
             Some(_) => "allow anyone who has both this key and an admin key to run any program as root, on the \

@@ -65,8 +65,8 @@ pub fn run(args: &Args, output: Output) -> Result<(), CliError> {
     })?;
     let key = encrypted.open(KeyKind::Release, &input::passphrase(args.passphrase_file.as_deref(), KEY_NAME)?)?;
     let path = args.dir.join(Release::name(&version));
-    let names = Vec::from_iter(files.iter().map(|it| it.name.clone()));
-    let sums: String = files.iter().map(|file| format!("{}  {}\n", file.hash, file.name)).collect();
+    let names = Vec::from_iter(files.iter().map(|file| file.name.clone()));
+    let checksum_lines: String = files.iter().map(|file| format!("{}  {}\n", file.hash, file.name)).collect();
     let bytes = Release { version: version.clone(), files, more: Default::default() }.sign(&key);
     // The signature is replaced atomically, because clients may be downloading the previous one.
     let write = || {
@@ -80,7 +80,7 @@ pub fn run(args: &Args, output: Output) -> Result<(), CliError> {
     let release = path.to_string_lossy().into_owned();
     output.result(Report { version: version.clone(), key: key.public().to_string(), release, files: names }, || {
         format!(
-            "{sums}Signed these files. Next, copy the directory to a web server and run:\n\
+            "{checksum_lines}Signed these files. Next, copy the directory to a web server and run:\n\
              nuthatch policy set cluster upgrade_from=URL 'upgrade={version} 10%'"
         )
     });

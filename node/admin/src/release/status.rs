@@ -77,8 +77,8 @@ fn progress(report: Option<&ClientReport>, wanted: Option<&Version>) -> (&'stati
     let failed = report.and_then(ClientReport::failed_upgrade).filter(|failed| failed.version == wanted.to_string());
     match (report.and_then(|report| version_of(&report.agent)), failed) {
         (_, Some(failed)) => ("failed", Some(failed.cause)),
-        (Some(has), _) if has == *wanted => ("done", None),
-        (Some(has), _) if has > *wanted => ("newer", None),
+        (Some(installed), _) if installed == *wanted => ("done", None),
+        (Some(installed), _) if installed > *wanted => ("newer", None),
         _ => ("waiting", None),
     }
 }

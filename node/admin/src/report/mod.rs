@@ -106,6 +106,7 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
 fn aligned(table: &Table) -> String {
     let mut rows: Vec<Vec<String>> = vec![table.columns.iter().map(|column| column.label.to_uppercase()).collect()];
     rows.extend(table.rows.iter().map(|row| row.iter().map(|cell| cell.text.clone()).collect()));
-    let numbers: Vec<usize> = (0..table.columns.len()).filter(|index| table.columns[*index].is_number()).collect();
-    human::columns(&rows, &numbers)
+    let numeric_columns: Vec<usize> =
+        (0..table.columns.len()).filter(|index| table.columns[*index].is_number()).collect();
+    human::columns(&rows, &numeric_columns)
 }

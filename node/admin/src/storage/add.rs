@@ -147,9 +147,9 @@ async fn add(
 ) -> Result<Added, CliError> {
     // No bucket or key is created for a storage that cannot be added.
     let may_exist = args.adopt || args.start_over || args.refill;
-    let known = storages(session).await?;
-    if !may_exist && let Some(same) = known.iter().find(|other| other.name == args.name) {
-        return Err(name_taken(same));
+    let existing = storages(session).await?;
+    if !may_exist && let Some(namesake) = existing.iter().find(|other| other.name == args.name) {
+        return Err(name_taken(namesake));
     }
 
     let credential = keys.prepare(&mut storage, &args.location.options, output).await?;

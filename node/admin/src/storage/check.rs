@@ -59,18 +59,18 @@ struct Report {
 pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let credential = read_credential(&args.credential)?;
     let session = OperatorSession::open(&args.home.path()?).await?;
-    let checked = async {
-        let known = storages(&session).await?;
-        let storage = match args.name.as_deref().and_then(|name| super::copy::among(&known, name)) {
+    let probed = async {
+        let all_storages = storages(&session).await?;
+        let storage = match args.name.as_deref().and_then(|name| super::copy::among(&all_storages, name)) {
             Some((storage, copy)) if copy.slot != storage.primary().slot => copy.storage,
-            _ => chosen(&known, args.name.as_deref())?,
+            _ => chosen(&all_storages, args.name.as_deref())?,
         };
         actors_operator::refuse_foreign(session.env(), &storage, &credential).await?;
         let findings = probe(session.env(), &storage, &credential).await?;
         Ok((storage, findings))
     };
-    let checked = checked.await;
-    let (storage, findings) = session.close(checked).await?;
+    let probed = probed.await;
+    let (storage, findings) = session.close(probed).await?;
     let usable = findings.iter().all(|finding| finding.verdict < Verdict::Bad);
     let checks = findings.iter().map(ProbeResultJson::new).collect();
     let report = Report { name: storage.name, repository: storage.repository.to_string(), usable, checks };
@@ -89,7 +89,7 @@ fn table(findings: &[ProbeResult]) -> String {
     human::columns(&rows, &[])
 }
 
-/// A text in lines of at most `WIDTH` characters, as far as its words allow.
+/// A text in lines of at most `WRAP_WIDTH` characters, as far as its words allow.
 fn wrapped(text: &str) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     for word in text.split(' ').filter(|word| !word.is_empty()) {

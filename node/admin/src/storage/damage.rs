@@ -28,21 +28,25 @@ impl DamageWatch {
         self.await_repair(session, None).await
     }
 
-    /// Like `found`, for a run that has read every object of the location `read`. Damage that was known before counts
+    /// Like `new_damage`, for a run that has read every object of `read_location`. Damage that was known before counts
     /// too, if snapshots are affected.
-    pub async fn remaining(&self, session: &OperatorSession, read: &Location) -> Result<Option<CliError>, CliError> {
-        self.await_repair(session, Some(read)).await
+    pub async fn remaining(
+        &self,
+        session: &OperatorSession,
+        read_location: &Location,
+    ) -> Result<Option<CliError>, CliError> {
+        self.await_repair(session, Some(read_location)).await
     }
 
-    /// Gives the leader time to repair suspect objects from a copy, and returns an error for those that remain. `read`
-    /// is the location whose objects the run has all read, if any.
+    /// Gives the leader time to repair suspect objects from a copy, and returns an error for those that remain.
+    /// `read_location` is the location whose objects the run has all read, if any.
     async fn await_repair(
         &self,
         session: &OperatorSession,
-        read: Option<&Location>,
+        read_location: Option<&Location>,
     ) -> Result<Option<CliError>, CliError> {
-        let counts_known = read.is_some();
-        let mut count = self.count(session, counts_known).await?;
+        let counts_earlier = read_location.is_some();
+        let mut count = self.count(session, counts_earlier).await?;
         if count == 0 {
             return Ok(None);
         }
@@ -52,7 +56,7 @@ impl DamageWatch {
         let polls = if has_copies { POLLS } else { 0 };
         for _ in 0..polls {
             session.env().clock.sleep(POLL_INTERVAL).await;
-            count = self.count(session, counts_known).await?;
+            count = self.count(session, counts_earlier).await?;
             if count == 0 {
                 return Ok(None);
             }
@@ -60,26 +64,26 @@ impl DamageWatch {
 
         let objects = human::counted(count, "missing or damaged object");
         let error = CliError::corrupt(format!("the storage has {objects} that could not be repaired"));
-        if let Some((storage, read)) = storage.as_ref().zip(read)
-            && read.slot != storage.primary().slot
+        if let Some((storage, read_location)) = storage.as_ref().zip(read_location)
+            && read_location.slot != storage.primary().slot
         {
-            return Ok(Some(error.hint(advice_after_round(session, read).await?)));
+            return Ok(Some(error.hint(advice_after_round(session, read_location).await?)));
         }
         let rescue = status(session, self.repository).await?.as_ref().map(Rescue::of_status).unwrap_or_default();
         Ok(Some(error.hint(format!("{rescue} {} names the affected machines.", command!("nuthatch status")))))
     }
 
-    /// The number of suspect objects that the run has added. With `counts_known`, the earlier ones count too if a
+    /// The number of suspect objects that the run has added. With `counts_earlier`, the earlier ones count too if a
     /// client of this repository is missing data.
-    async fn count(&self, session: &OperatorSession, counts_known: bool) -> Result<u64, CliError> {
-        let now = count_suspects(session).await?;
-        if counts_known && now > 0 {
+    async fn count(&self, session: &OperatorSession, counts_earlier: bool) -> Result<u64, CliError> {
+        let suspects = count_suspects(session).await?;
+        if counts_earlier && suspects > 0 {
             let affected = session.operator.clients_missing_data().await?;
             if affected.iter().any(|client| client.repository == self.repository) {
-                return Ok(now);
+                return Ok(suspects);
             }
         }
-        Ok(now.saturating_sub(self.before))
+        Ok(suspects.saturating_sub(self.before))
     }
 }
 

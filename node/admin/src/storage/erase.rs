@@ -125,8 +125,8 @@ impl<'a> StorageEraser<'a> {
         let state = pruned?;
 
         let clients = self.session.operator.clients().await?;
-        let running = clients.iter().filter(|it| it.lease.is_some() && it.enrollment.domain == client.domain);
-        let running: Vec<ClientId> = running.map(|it| it.enrollment.client).collect();
+        let running = clients.iter().filter(|other| other.lease.is_some() && other.enrollment.domain == client.domain);
+        let running: Vec<ClientId> = running.map(|other| other.enrollment.client).collect();
         let only_others_run = !running.is_empty() && !running.contains(&client.client);
         if let Some(reason) = obstacle(&usage_of(&state, client), only_others_run) {
             return Ok(Pruned::Partly(reason));
@@ -171,7 +171,7 @@ impl<'a> StorageEraser<'a> {
         skipped: &[Location],
     ) -> Result<Vec<Remainder>, CliError> {
         // The mark in a copy's settings vouches for all earlier purges.
-        let mark = (pruned == Pruned::Everything).then_some(purged_at);
+        let erased_through = (pruned == Pruned::Everything).then_some(purged_at);
         let mut remainders = Vec::new();
         if self.trash.is_none() {
             remainders.push(self.in_deleted_objects(&self.storage.primary()).await?);
@@ -182,7 +182,9 @@ impl<'a> StorageEraser<'a> {
             let erased = if skipped.contains(copy) {
                 Err(Remainder::new(copy, "It was left out. Run this command again when it is available."))
             } else {
-                Box::pin(self.erase_from_copy(copy, mark)).await.map_err(|error| Remainder::after_failure(copy, &error))
+                Box::pin(self.erase_from_copy(copy, erased_through))
+                    .await
+                    .map_err(|error| Remainder::after_failure(copy, &error))
             };
             match erased {
                 Ok(remainder) => remainders.extend(remainder),
@@ -193,7 +195,11 @@ impl<'a> StorageEraser<'a> {
         Ok(remainders)
     }
 
-    async fn erase_from_copy(&self, copy: &Location, mark: Option<UnixMillis>) -> Result<Option<Remainder>, CliError> {
+    async fn erase_from_copy(
+        &self,
+        copy: &Location,
+        erased_through: Option<UnixMillis>,
+    ) -> Result<Option<Remainder>, CliError> {
         let session = self.session;
         let mut disk = LocalDisk::find(session, &self.home, copy).await?;
         let trash = self.find_trash(copy, &disk)?;
@@ -210,9 +216,9 @@ impl<'a> StorageEraser<'a> {
         let kept_packs = disk.serve(session, Box::pin(work)).await;
 
         let is_erased = trash.is_some() && matches!(kept_packs, Ok(0));
-        change_settings(session, copy, |settings| match mark {
-            Some(mark) if is_erased && settings.erased_through() < Some(mark) => {
-                settings.with_waiver(None).with_erased_through(mark)
+        change_settings(session, copy, |settings| match erased_through {
+            Some(erased_through) if is_erased && settings.erased_through() < Some(erased_through) => {
+                settings.with_waiver(None).with_erased_through(erased_through)
             }
             _ => settings.with_waiver(None),
         })

@@ -29,19 +29,19 @@ struct Report {
 }
 
 pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
-    let found = OperatorSession::with(&args.home, storages).await?;
-    output.result(Report { storages: found.iter().map(object).collect() }, || {
-        if found.is_empty() {
+    let all_storages = OperatorSession::with(&args.home, storages).await?;
+    output.result(Report { storages: all_storages.iter().map(object).collect() }, || {
+        if all_storages.is_empty() {
             return format!(
                 "There is no storage yet. To add one, see {}.",
                 command!("nuthatch storage add --help").as_written()
             );
         }
         let mut rows = vec![["NAME", "ENDPOINT", "BUCKET", "PREFIX", "REPOSITORY"].map(String::from).to_vec()];
-        rows.extend(found.iter().map(row));
+        rows.extend(all_storages.iter().map(row));
         human::columns(&rows, &[])
     });
-    for warning in &control::cluster_health::shared_storage_names(&found) {
+    for warning in &control::cluster_health::shared_storage_names(&all_storages) {
         output.note(warning);
     }
     Ok(())

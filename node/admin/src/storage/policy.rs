@@ -56,8 +56,8 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
     let (region, bucket, prefix) = match args.bucket {
         Some(bucket) => (args.region.or_else(region::of_environment), bucket, args.prefix.trim_matches('/').to_owned()),
         None => {
-            let found = OperatorSession::with(&args.home, async |session| find(session, args.name.as_deref()).await);
-            let (storage, renewed_days) = Box::pin(found).await?;
+            let lookup = OperatorSession::with(&args.home, async |session| find(session, args.name.as_deref()).await);
+            let (storage, renewed_days) = Box::pin(lookup).await?;
             lock_days = lock_days.or(renewed_days);
             (region::is_aws(&storage).then_some(storage.region), storage.bucket, storage.prefix)
         }
@@ -82,10 +82,10 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
 
 /// The named storage or copy, and the period of its locks if they are renewed.
 async fn find(session: &OperatorSession, name: Option<&str>) -> Result<(Storage, Option<u32>), CliError> {
-    let known = storages(session).await?;
-    let location = match chosen(&known, name) {
+    let all_storages = storages(session).await?;
+    let location = match chosen(&all_storages, name) {
         Ok(storage) => storage.primary(),
-        Err(error) => name.and_then(|name| super::copy::among(&known, name)).ok_or(error)?.1,
+        Err(error) => name.and_then(|name| super::copy::among(&all_storages, name)).ok_or(error)?.1,
     };
     if location.settings.renews_locks_since().is_none() {
         return Ok((location.storage, None));

@@ -120,12 +120,17 @@ struct ScheduleReport {
 /// Returns the state of the named storage, or of the only one.
 #[env::boxed]
 pub async fn named(session: &OperatorSession, name: Option<&str>) -> Result<StoragePruning, CliError> {
-    let all = session.operator.pruning().await?.storages;
-    match (name, &all[..]) {
-        (Some(name), _) => {
-            choose(&all, name, "storage", "nuthatch storage list", |it| &it.name, |it| it.repository.to_string())
-                .cloned()
-        }
+    let storages = session.operator.pruning().await?.storages;
+    match (name, &storages[..]) {
+        (Some(name), _) => choose(
+            &storages,
+            name,
+            "storage",
+            "nuthatch storage list",
+            |storage| &storage.name,
+            |storage| storage.repository.to_string(),
+        )
+        .cloned(),
         (None, [only]) => Ok(only.clone()),
         (None, []) => Err(CliError::not_found("there is no storage yet")
             .hint(format!("Add one: {}", command!("nuthatch storage add").line()))),
@@ -143,7 +148,7 @@ pub(super) async fn follow(
 ) -> Result<StoragePruning, CliError> {
     let clock = &session.env().clock;
     let mut printed = BTreeMap::<DomainId, (String, Duration)>::new();
-    let mut pause = POLL_FIRST;
+    let mut poll_interval = POLL_FIRST;
     loop {
         let storage = named(session, Some(&repository.to_string())).await?;
         if !storage.domains.iter().any(&is_busy) {
@@ -165,8 +170,8 @@ pub(super) async fn follow(
                 printed.insert(domain.domain, (activity, now));
             }
         }
-        clock.sleep(pause).await;
-        pause = POLL_MAX.min(pause * 9 / 8);
+        clock.sleep(poll_interval).await;
+        poll_interval = POLL_MAX.min(poll_interval * 9 / 8);
     }
 }
 
@@ -195,7 +200,7 @@ async fn prune(
     output: Output,
 ) -> Result<Exit, CliError> {
     let repository = before.repository;
-    let damage = super::damage::DamageWatch::begin(session, repository).await?;
+    let damage_watch = super::damage::DamageWatch::begin(session, repository).await?;
     let records_before = session.operator.record_counts(repository).await?;
     let after = run_once(session, repository, options, output).await?;
     let records_after = session.operator.record_counts(repository).await?;
@@ -206,8 +211,8 @@ async fn prune(
     let locked_until = end_of_locks(session, before, &after).await?;
     report(before, &after, records, locked_until, options, output)?;
 
-    let Some(found) = damage.found(session).await? else { return Ok(Exit::Success) };
-    output.note(&format!("Warning: The prune has finished, but {found}"));
+    let Some(damage_error) = damage_watch.found(session).await? else { return Ok(Exit::Success) };
+    output.note(&format!("Warning: The prune has finished, but {damage_error}"));
     Ok(Exit::FileErrors)
 }
 
@@ -249,18 +254,18 @@ pub(super) async fn run_once(
 
 /// The work in one domain since an earlier state of its storage.
 fn work_since(before: &StoragePruning, domain: &DomainPruning) -> PruneTotals {
-    let earlier = before.domains.iter().find(|it| it.domain == domain.domain);
-    domain.totals.since(&earlier.map(|it| it.totals).unwrap_or_default())
+    let earlier = before.domains.iter().find(|earlier_domain| earlier_domain.domain == domain.domain);
+    domain.totals.since(&earlier.map(|earlier_domain| earlier_domain.totals).unwrap_or_default())
 }
 
 /// The work in all domains between two states of a storage.
 pub(super) fn work_between(before: &StoragePruning, after: &StoragePruning) -> PruneTotals {
-    let each = after.domains.iter().map(|domain| work_since(before, domain));
-    each.fold(PruneTotals::default(), |sum, done| PruneTotals {
-        snapshots: sum.snapshots + done.snapshots,
-        objects: sum.objects + done.objects,
-        bytes_deleted: sum.bytes_deleted + done.bytes_deleted,
-        bytes_copied: sum.bytes_copied + done.bytes_copied,
+    let per_domain = after.domains.iter().map(|domain| work_since(before, domain));
+    per_domain.fold(PruneTotals::default(), |sum, work| PruneTotals {
+        snapshots: sum.snapshots + work.snapshots,
+        objects: sum.objects + work.objects,
+        bytes_deleted: sum.bytes_deleted + work.bytes_deleted,
+        bytes_copied: sum.bytes_copied + work.bytes_copied,
     })
 }
 
@@ -333,17 +338,17 @@ fn report(
     options: PruneOptions,
     output: Output,
 ) -> Result<(), CliError> {
-    let sum = work_between(before, after);
-    check_finished(after, sum.bytes_freed())?;
+    let work = work_between(before, after);
+    check_finished(after, work.bytes_freed())?;
 
     let report = Report {
         storage: StorageUsageJson::new(after),
-        snapshots_purged: sum.snapshots,
-        objects_deleted: sum.objects,
-        bytes_deleted: sum.bytes_deleted,
-        bytes_copied: sum.bytes_copied,
-        bytes_downloaded: repack_download(sum.bytes_copied),
-        bytes_freed: sum.bytes_freed(),
+        snapshots_purged: work.snapshots,
+        objects_deleted: work.objects,
+        bytes_deleted: work.bytes_deleted,
+        bytes_copied: work.bytes_copied,
+        bytes_downloaded: repack_download(work.bytes_copied),
+        bytes_freed: work.bytes_freed(),
         waiting_until_ms: waits_until(after).map(|until| until.0),
         records_dropped: records.map(|records| records.dropped),
         records: records.map(|records| records.records),
@@ -388,25 +393,25 @@ fn text(report: &Report, before: &StoragePruning, after: &StoragePruning, is_irr
     lines.join("\n")
 }
 
-fn domain_text(domain: &DomainPruning, done: PruneTotals) -> String {
+fn domain_text(domain: &DomainPruning, work: PruneTotals) -> String {
     let name = &domain.name;
-    let purged = human::counted(done.snapshots, "snapshot");
+    let purged = human::counted(work.snapshots, "snapshot");
     let mut text = match (domain.wait.and_then(|wait| wait.until), &domain.usage) {
         (Some(until), usage) => {
             let bytes = usage.as_ref().map_or(0, |usage| usage.freeable);
             format!("{name}: purged {purged}. About {} will be freed at {}.", human::bytes(bytes), human::time(until))
         }
-        (None, _) if done.objects == 0 => format!("{name}: purged {purged}. There is nothing to delete."),
+        (None, _) if work.objects == 0 => format!("{name}: purged {purged}. There is nothing to delete."),
         (None, _) => format!(
             "{name}: purged {purged} and freed {} ({} deleted, {} repacked).",
-            human::bytes(done.bytes_freed()),
-            human::bytes(done.bytes_deleted),
-            human::bytes(done.bytes_copied)
+            human::bytes(work.bytes_freed()),
+            human::bytes(work.bytes_deleted),
+            human::bytes(work.bytes_copied)
         ),
     };
-    if done.bytes_copied > 0 {
+    if work.bytes_copied > 0 {
         let verb = if domain.is_pruning { "downloads" } else { "downloaded" };
-        text += &format!(" Repacking {verb} about {}.", human::bytes(repack_download(done.bytes_copied)));
+        text += &format!(" Repacking {verb} about {}.", human::bytes(repack_download(work.bytes_copied)));
     }
     if let Some(usage) = &domain.usage
         && !domain.is_pruning

@@ -38,8 +38,8 @@ struct Report {
 
 pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
     OperatorSession::with(&args.home, async |session| {
-        let known = storages(session).await?;
-        let storage = among(&known, &args.name)?;
+        let all_storages = storages(session).await?;
+        let storage = among(&all_storages, &args.name)?;
         session.operator.check_storage_unused(storage).await?;
         let name = &storage.name;
         let location = format!("{}/{}/{}", storage.endpoint, storage.bucket, storage.prefix);
@@ -48,7 +48,7 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
             format!("stop using the storage {name:?}, so that its forgotten snapshots can no longer be undeleted"),
             format!("leave all objects at {location}"),
         ];
-        if known.len() == 1 {
+        if all_storages.len() == 1 {
             would.push("leave the cluster without a storage for its ledger backups".to_owned());
         }
         if choose::decided(output, args.yes, &would, &report) {

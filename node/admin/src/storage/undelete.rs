@@ -71,8 +71,9 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let options = &args.options;
     if let Some(endpoint) = &args.endpoint {
         let (storage, credential) = read_location(endpoint, options, endpoint).await?;
-        let next = format!("Next, restore files with --from-storage, or run {}.", command!("nuthatch cluster rebuild"));
-        return undelete_in(&storage, &credential, &args, &next, output).await;
+        let next_step =
+            format!("Next, restore files with --from-storage, or run {}.", command!("nuthatch cluster rebuild"));
+        return undelete_in(&storage, &credential, &args, &next_step, output).await;
     }
     let has_address_options =
         options.bucket.is_some() || !options.prefix.is_empty() || options.region.is_some() || options.ca_file.is_some();
@@ -80,34 +81,35 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         return Err(CliError::usage("--bucket, --prefix, --region and --ca-file need --endpoint"));
     }
     let credential = read_credential(&options.credential)?;
-    let known = OperatorSession::with(&args.home, storages).await;
-    let known = known.map_err(|error| error.hint("Without a cluster, give the bucket's address with --endpoint."))?;
-    let storage = match args.name.as_deref().and_then(|name| super::copy::among(&known, name)) {
+    let all_storages = OperatorSession::with(&args.home, storages).await;
+    let all_storages =
+        all_storages.map_err(|error| error.hint("Without a cluster, give the bucket's address with --endpoint."))?;
+    let storage = match args.name.as_deref().and_then(|name| super::copy::among(&all_storages, name)) {
         Some((storage, copy)) if copy.slot != storage.primary().slot => {
-            let next = format!(
+            let next_step = format!(
                 "Next, bring it up to date: {}",
                 command!("nuthatch storage copy run {}", copy.storage.name).line()
             );
-            return undelete_in(&copy.storage, &credential, &args, &next, output).await;
+            return undelete_in(&copy.storage, &credential, &args, &next_step, output).await;
         }
         // After a promotion, the primary has another name than its storage, and `chosen` would not find it.
         Some((storage, primary)) if primary.storage.name != storage.name => storage,
-        _ => chosen(&known, args.name.as_deref())?,
+        _ => chosen(&all_storages, args.name.as_deref())?,
     };
     undelete_in(&storage, &credential, &args, &reindex_advice(&storage.name), output).await
 }
 
-/// Undeletes in one location. `next` is the advice that follows a success.
+/// Undeletes in one location. `next_step` is the advice that follows a success.
 async fn undelete_in(
     storage: &Storage,
     credential: &StorageCredential,
     args: &Args,
-    next: &str,
+    next_step: &str,
     output: Output,
 ) -> Result<Exit, CliError> {
     let since = args.since.time.resolve(SystemClock::new().now())?;
     let s3 = S3Storages::standalone()?;
-    let failed = |error| explain(error, &storage.name);
+    let explain_failure = |error| explain(error, &storage.name);
     let report = |UndeleteStats { markers, objects, bytes, overwritten, expired }| Report {
         name: storage.name.clone(),
         acted: args.yes,
@@ -119,7 +121,7 @@ async fn undelete_in(
         expired,
     };
     let since_text = if output.is_json() { since.to_string() } else { human::time(since) };
-    let restored = |stats: UndeleteStats| {
+    let describe_restored = |stats: UndeleteStats| {
         let deleted = format!("{} deleted since {since_text}", amount(stats.objects, stats.bytes));
         match stats.overwritten {
             0 => deleted,
@@ -128,7 +130,7 @@ async fn undelete_in(
     };
 
     // The dry run also rejects an unsuitable storage or credential before anything is changed.
-    let preview = s3.undelete(storage, credential, since, true).await.map_err(failed)?;
+    let preview = s3.undelete(storage, credential, since, true).await.map_err(explain_failure)?;
     if preview.markers == 0 && preview.overwritten == 0 {
         output
             .note(&format!("Note: Nothing was deleted at {} since then. Check the prefix and --since.", storage.url()));
@@ -142,19 +144,19 @@ async fn undelete_in(
     }
     let would = [
         format!("remove {}", human::counted(preview.markers, "delete marker")),
-        format!("restore {}", restored(preview)),
+        format!("restore {}", describe_restored(preview)),
     ];
     if !choose::decided(output, args.yes, &would, report(preview)) {
         return Ok(Exit::Success);
     }
 
-    let stats = s3.undelete(storage, credential, since, false).await.map_err(failed)?;
+    let stats = s3.undelete(storage, credential, since, false).await.map_err(explain_failure)?;
     // Only the real run looks for the originals of overwritten objects.
     if stats.expired > preview.expired {
         let lost = human::counted(stats.expired - preview.expired, "overwritten object");
         output.note(&format!("Warning: {lost} cannot be restored, because the bucket keeps no intact version."));
     }
-    output.result_with_advice(report(stats), || format!("Restored {}.\n{next}", restored(stats)));
+    output.result_with_advice(report(stats), || format!("Restored {}.\n{next_step}", describe_restored(stats)));
     Ok(if stats.expired == 0 { Exit::Success } else { Exit::FileErrors })
 }
 

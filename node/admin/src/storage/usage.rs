@@ -112,19 +112,19 @@ pub(super) async fn show(
     }
     let mut clients = session.operator.usage(storage.repository).await?;
     clients.sort_by_key(|client| std::cmp::Reverse(client.usage.own.saturating_add(client.usage.shared)));
-    let state = current_space(session, storage.repository).await?;
+    let health = current_space(session, storage.repository).await?;
     let report = Report {
         storage: StorageUsageJson::new(&storage),
         clients: clients.iter().map(client_report).collect(),
-        space: state.as_ref().map(SpaceJson::of),
+        space: health.as_ref().map(SpaceJson::of),
     };
     output.result(report, || {
         let mut parts: Vec<String> =
-            storage.domains.iter().map(|it| domain_text(&storage.name, it, &clients)).collect();
+            storage.domains.iter().map(|domain| domain_text(&storage.name, domain, &clients)).collect();
         if storage.domains.is_empty() {
             parts.push(format!("Nothing is stored in {:?} yet.", storage.name));
         }
-        parts.extend(state.as_ref().map(space::line));
+        parts.extend(health.as_ref().map(space::line));
         parts.join("\n")
     });
     Ok(())
@@ -153,8 +153,8 @@ pub(super) async fn current_space(
 ) -> Result<Option<StorageHealth>, CliError> {
     // This call makes the orchestrator ask the storage again.
     session.operator.call(wire::GetDiagnostics {}).await?;
-    let all = session.operator.call(wire::Status {}).await?.storages().unwrap_or_default();
-    Ok(all.into_iter().find(|storage| storage.repository == repository))
+    let storages = session.operator.call(wire::Status {}).await?.storages().unwrap_or_default();
+    Ok(storages.into_iter().find(|storage| storage.repository == repository))
 }
 
 /// The unneeded bytes that a run leaves, each with the reason.

@@ -161,14 +161,14 @@ async fn for_enrollment(session: &OperatorSession, args: &Args, output: Output) 
     let names = async { Ok(domains(session).await?.into_iter().map(|domain| domain.name).collect()) };
     let domain = choose::named_or_only(args.domain.as_deref(), names, "domain", "domain create NAME").await?;
     let name = args.name.as_deref().unwrap_or("token");
-    let new = NewToken { domain: &domain, uses: args.uses, lasts: args.expires, tags: &args.tags, name };
-    let (token, expires_ms) = new.make(session).await?;
-    let next = format!(
+    let new_token = NewToken { domain: &domain, uses: args.uses, lasts: args.expires, tags: &args.tags, name };
+    let (token, expires_ms) = new_token.make(session).await?;
+    let next_step = format!(
         "The token can enroll {} until {}. On the machine, run: {}",
         human::counted(args.uses.into(), "machine"),
         human::time(UnixMillis(expires_ms)),
         command!("nuthatch enroll").as_written().line()
     );
-    let notes = if output.is_json() { Vec::new() } else { vec![next] };
+    let notes = if output.is_json() { Vec::new() } else { vec![next_step] };
     Ok(Created { id: token.id(), text: token.to_text(), name: name.into(), domain, expires_ms, client: None, notes })
 }

@@ -31,7 +31,9 @@ pub async fn run(command: Command, output: Output) -> Result<Exit, CliError> {
     match command {
         Command::Create(args) => create::run(args, output).await?,
         Command::List(args) => list(args, output).await?,
-        Command::Revoke(args) => OperatorSession::with(&args.home, async |it| revoke(it, &args, output).await).await?,
+        Command::Revoke(args) => {
+            OperatorSession::with(&args.home, async |session| revoke(session, &args, output).await).await?
+        }
     }
     Ok(Exit::Success)
 }
@@ -181,22 +183,22 @@ async fn revoke(session: &OperatorSession, args: &RevokeArgs, output: Output) ->
     // Several tokens may share a name. It then refers to those that are not revoked yet.
     let active: Vec<TokenStatus> =
         tokens.iter().filter(|token| token.name == args.token && !token.revoked).cloned().collect();
-    let among = if active.is_empty() { &tokens } else { &active };
+    let candidates = if active.is_empty() { &tokens } else { &active };
     let id = |token: &TokenStatus| token.token.to_string();
-    let token = choose::choose(among, &args.token, "token", "nuthatch token list", |token| &token.name, id)?;
-    let called = called(token);
+    let token = choose::choose(candidates, &args.token, "token", "nuthatch token list", |token| &token.name, id)?;
+    let label = called(token);
     if token.revoked {
-        return Err(CliError::invalid(format!("{called} is already revoked")));
+        return Err(CliError::invalid(format!("{label} is already revoked")));
     }
     let report =
         Revoked { acted: true, name: &token.name, id: id(token), used: token.redeemed, left: left(token, now) };
     let would = [
-        format!("revoke {called}, which is {}, so that it can no longer be used", state(token, now)),
+        format!("revoke {label}, which is {}, so that it can no longer be used", state(token, now)),
         format!("keep the {} that enrolled with it", human::counted(token.redeemed.into(), "machine")),
     ];
     if choose::decided(output, args.yes, &would, &report) {
         session.operator.revoke_token(token.token, &args.reason).await?;
-        output.result(report, || format!("Revoked {called}."));
+        output.result(report, || format!("Revoked {label}."));
     }
     Ok(())
 }

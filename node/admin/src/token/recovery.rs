@@ -30,11 +30,11 @@ pub struct Request<'a> {
 /// Creates a recovery token.
 #[env::boxed]
 pub async fn create(session: &OperatorSession, request: Request<'_>) -> Result<Created, CliError> {
-    let all = session.operator.clients_anywhere().await?;
+    let all_clients = session.operator.clients_anywhere().await?;
     let client = if request.is_read_only {
-        clients::only_among(&all, request.client)?
+        clients::only_among(&all_clients, request.client)?
     } else {
-        clients::among(&all, request.client)?
+        clients::among(&all_clients, request.client)?
     };
     let enrollment = &client.enrollment;
     let domain = domains(session).await?.into_iter().find(|domain| domain.id == enrollment.domain);
@@ -47,10 +47,10 @@ pub async fn create(session: &OperatorSession, request: Request<'_>) -> Result<C
     let purpose = if request.is_read_only { "read" } else { "recover" };
     let name = request.name.map_or_else(|| format!("{purpose}-{}", enrollment.name), str::to_owned);
 
-    let new = NewRecoveryToken { name: &name, client, may_replace: !request.is_read_only, expires };
-    let token = session.operator.add_recovery_token(new, &secrets).await?;
+    let new_token = NewRecoveryToken { name: &name, client, may_replace: !request.is_read_only, expires };
+    let token = session.operator.add_recovery_token(new_token, &secrets).await?;
 
-    let mut notes = facts_to_check(client, &all);
+    let mut notes = facts_to_check(client, &all_clients);
     notes.push("The machine that uses the token needs Nuthatch 0.4.0 or later.".to_owned());
     notes.push(instructions(client, request.is_read_only, &human::time(expires)));
     Ok(Created {
@@ -65,16 +65,16 @@ pub async fn create(session: &OperatorSession, request: Request<'_>) -> Result<C
 }
 
 /// The sentences that an admin should read before handing over a token: the last contact, and any warnings.
-pub fn facts_to_check(client: &ClientStatus, all: &[ClientStatus]) -> Vec<String> {
+pub fn facts_to_check(client: &ClientStatus, all_clients: &[ClientStatus]) -> Vec<String> {
     let mut facts = vec![last_contact(client)];
-    facts.extend(warnings(client, all));
+    facts.extend(warnings(client, all_clients));
     facts
 }
 
 fn last_contact(client: &ClientStatus) -> String {
     let reported = client.health().and_then(|health| health.report).map(|(at, _)| at);
-    let seen = client.machines.iter().map(|machine| machine.seen).chain(reported).chain(client.newest).max();
-    let contact = match seen {
+    let last_seen = client.machines.iter().map(|machine| machine.seen).chain(reported).chain(client.newest).max();
+    let contact = match last_seen {
         _ if client.connected => "is connected now".to_owned(),
         Some(at) => format!("was last seen at {}", human::time(at)),
         None => "has not been seen since it enrolled".to_owned(),
@@ -83,7 +83,7 @@ fn last_contact(client: &ClientStatus) -> String {
 }
 
 /// The signs that the person who asks for the token may be a thief.
-fn warnings(client: &ClientStatus, all: &[ClientStatus]) -> Vec<String> {
+fn warnings(client: &ClientStatus, all_clients: &[ClientStatus]) -> Vec<String> {
     let mut warnings = Vec::new();
     if client.is_ended() {
         warnings.push("Note: it is revoked permanently.".to_owned());
@@ -103,7 +103,7 @@ fn warnings(client: &ClientStatus, all: &[ClientStatus]) -> Vec<String> {
     let is_clone = |other: &&ClientStatus| {
         !other.revoked && other.enrollment.former.is_some_and(|former| former.client == client.enrollment.client)
     };
-    warnings.extend(all.iter().filter(is_clone).map(|clone| {
+    warnings.extend(all_clients.iter().filter(is_clone).map(|clone| {
         let clone = &clone.enrollment;
         format!(
             "Warning: {} ({}) was cloned from it, and has a copy of its keys.",

@@ -66,7 +66,7 @@ impl EnrollServer {
     /// Starts to serve on a free port of 127.0.0.1.
     pub async fn start(data_dir: PathBuf) -> Result<Self, CliError> {
         let (listener, port) = listen(0).await?;
-        let shared =
+        let state =
             Arc::new(Shared { data_dir, last_used: Mutex::new(Instant::now()), finished: CancellationToken::new() });
         let pages = Router::new()
             .route("/enroll", get(current).merge(post(enroll)))
@@ -74,7 +74,7 @@ impl EnrollServer {
             .route("/enroll/start", post(start_service))
             .route("/enroll/finish", post(finish))
             .route("/enroll/style.css", asset("text/css; charset=utf-8", include_str!("../../assets/enroll.css")))
-            .with_state(shared.clone());
+            .with_state(state.clone());
         let site = Site { base: format!("/{}", security::secret()), is_enrollment: true, ..Site::default() };
         let gate = Arc::new(Gate::new(site));
         let link = format!("http://127.0.0.1:{port}{}", gate.new_link());
@@ -84,7 +84,7 @@ impl EnrollServer {
             // axum retries failed accepts, so this does not return.
             let _ = axum::serve(listener, app).await;
         });
-        Ok(Self { link, shared, _tasks: tasks })
+        Ok(Self { link, shared: state, _tasks: tasks })
     }
 
     /// The one-time link.
@@ -147,8 +147,8 @@ struct FinishedPage {
 
 /// The trimmed value of a form field. It is empty if the form lacks the field.
 fn field(body: &[u8], name: &str) -> String {
-    let found = form_urlencoded::parse(body).find(|(key, _)| key == name);
-    found.map(|(_, value)| value.trim().to_owned()).unwrap_or_default()
+    let pair = form_urlencoded::parse(body).find(|(key, _)| key == name);
+    pair.map(|(_, value)| value.trim().to_owned()).unwrap_or_default()
 }
 
 fn status_of(error: Option<&PageError>) -> StatusCode {
@@ -157,17 +157,17 @@ fn status_of(error: Option<&PageError>) -> StatusCode {
 
 /// Shows the step that the machine has reached.
 async fn show(
-    shared: &Shared,
+    state: &Shared,
     page: Page,
     error: Option<PageError>,
     answers: Option<Answers>,
 ) -> Result<Response, PageError> {
-    shared.touch();
+    state.touch();
     let status = status_of(error.as_ref());
-    let html = match steps::enrolled(&shared.data_dir).await? {
+    let html = match steps::enrolled(&state.data_dir).await? {
         Some(machine) => {
-            let can_start = !cfg!(target_os = "linux") && shared.data_dir == os::system_data_dir();
-            let start_command = (!can_start).then(|| advice::start_agent(&shared.data_dir));
+            let can_start = !cfg!(target_os = "linux") && state.data_dir == os::system_data_dir();
+            let start_command = (!can_start).then(|| advice::start_agent(&state.data_dir));
             render(&EnrolledPage { page, error, machine, start_command })?
         }
         None => {
@@ -183,41 +183,41 @@ fn go_on(page: &Page) -> Response {
     Redirect::to(&page.start()).into_response()
 }
 
-async fn current(State(shared): State<Arc<Shared>>, page: Page) -> Result<Response, PageError> {
-    show(&shared, page, None, None).await
+async fn current(State(state): State<Arc<Shared>>, page: Page) -> Result<Response, PageError> {
+    show(&state, page, None, None).await
 }
 
-async fn enroll(State(shared): State<Arc<Shared>>, page: Page, body: Bytes) -> Result<Response, PageError> {
-    shared.touch();
+async fn enroll(State(state): State<Arc<Shared>>, page: Page, body: Bytes) -> Result<Response, PageError> {
+    state.touch();
     let answers = Answers { name: field(&body, "name"), custody: field(&body, "custody") };
-    match steps::enroll(&shared.data_dir, &field(&body, "token"), &answers.name, &answers.custody).await {
+    match steps::enroll(&state.data_dir, &field(&body, "token"), &answers.name, &answers.custody).await {
         Ok(()) => Ok(go_on(&page)),
-        Err(error) => show(&shared, page, Some(error.into()), Some(answers)).await,
+        Err(error) => show(&state, page, Some(error.into()), Some(answers)).await,
     }
 }
 
-async fn start_service(State(shared): State<Arc<Shared>>, page: Page) -> Result<Response, PageError> {
+async fn start_service(State(state): State<Arc<Shared>>, page: Page) -> Result<Response, PageError> {
     match steps::start_service().await {
         Ok(()) => Ok(go_on(&page)),
-        Err(error) => show(&shared, page, Some(error.into()), None).await,
+        Err(error) => show(&state, page, Some(error.into()), None).await,
     }
 }
 
-async fn check_form(State(shared): State<Arc<Shared>>, page: Page) -> Result<Response, PageError> {
-    shared.touch();
+async fn check_form(State(state): State<Arc<Shared>>, page: Page) -> Result<Response, PageError> {
+    state.touch();
     render(&CheckPage { page, error: None, words: String::new() })
 }
 
-async fn check(State(shared): State<Arc<Shared>>, page: Page, body: Bytes) -> Result<Response, PageError> {
-    shared.touch();
+async fn check(State(state): State<Arc<Shared>>, page: Page, body: Bytes) -> Result<Response, PageError> {
+    state.touch();
     let words = field(&body, "words");
-    let Err(error) = steps::check_kit(&shared.data_dir, &words).await else { return Ok(go_on(&page)) };
+    let Err(error) = steps::check_kit(&state.data_dir, &words).await else { return Ok(go_on(&page)) };
     let error = Some(PageError::from(error));
     Ok((status_of(error.as_ref()), render(&CheckPage { page, error, words })?).into_response())
 }
 
-async fn finish(State(shared): State<Arc<Shared>>, page: Page) -> Result<Response, PageError> {
-    let Some(machine) = steps::enrolled(&shared.data_dir).await? else { return Ok(go_on(&page)) };
-    shared.finished.cancel();
+async fn finish(State(state): State<Arc<Shared>>, page: Page) -> Result<Response, PageError> {
+    let Some(machine) = steps::enrolled(&state.data_dir).await? else { return Ok(go_on(&page)) };
+    state.finished.cancel();
     render(&FinishedPage { is_windows: cfg!(windows), machine })
 }

@@ -29,13 +29,13 @@ pub(crate) async fn enrolled(data_dir: &Path) -> Result<Option<Enrolled>, CliErr
     if !data_dir.join(::env::client_files::KEYS).exists() {
         return Ok(None);
     }
-    let real = client_env(data_dir).await?;
+    let real_env = client_env(data_dir).await?;
     // A refused token leaves keys without an enrollment. If they are damaged instead, `enroll` says so.
-    if Profile::enrolled(&*real.env().disk).is_err() {
-        real.close().await;
+    if Profile::enrolled(&*real_env.env().disk).is_err() {
+        real_env.close().await;
         return Ok(None);
     }
-    let mut session = ClientSession::of(real)?;
+    let mut session = ClientSession::of(real_env)?;
     let kit = if session.client.profile().present().is_kit_kept() {
         Ok(None)
     } else {

@@ -42,10 +42,11 @@ impl Strip {
             };
             Day { x: index * 7, y: 20 - height, height, class, title: format!("{}: {outcome}", date(day.start)) }
         };
-        let good = activity.good.count_ones();
-        let failed = activity.failed.count_ones();
+        let good_days = activity.good.count_ones();
+        let failed_days = activity.failed.count_ones();
         let subject = job.map_or_else(|| "Backed up".into(), |job| format!("The job {job} backed up"));
-        let summary = format!("{subject} on {good} of the last {} days, with failures on {failed}", Activity::DAYS);
+        let summary =
+            format!("{subject} on {good_days} of the last {} days, with failures on {failed_days}", Activity::DAYS);
         Self { summary, days: activity.days().enumerate().map(day).collect() }
     }
 }

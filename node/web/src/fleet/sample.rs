@@ -44,10 +44,10 @@ impl SampleHistory {
         };
         let half = first.stored / 2;
         let today = first.day.day();
-        let all = backups_until(0) + 1;
+        let total_backups = backups_until(0) + 1;
         let sample = |age: u32| UsageSample {
             day: UnixMillis::of_day(today.saturating_sub(age)),
-            stored: half + half / all * backups_until(age),
+            stored: half + half / total_backups * backups_until(age),
         };
         (1..Activity::DAYS).rev().map(sample).chain(real).collect()
     }

@@ -106,13 +106,13 @@ impl TokenRow {
 }
 
 impl TokensPage {
-    async fn load(fleet: &Fleet, page: Page, form: TokenForm, number: &str) -> Result<Self, PageError> {
+    async fn load(fleet: &Fleet, page: Page, form: TokenForm, page_number: &str) -> Result<Self, PageError> {
         let mut tokens = read(fleet.session.operator.tokens()).await?;
         let domains = read(domains(&fleet.session)).await?;
         let is_admin = fleet.is_admin().await?;
         let now = fleet.now();
         tokens.sort_by_key(|token| (token::state(token, now) != "good", Reverse(token.expires)));
-        let pager = Pager::new(tokens.len(), number, &format!("{}/tokens", page.base));
+        let pager = Pager::new(tokens.len(), page_number, &format!("{}/tokens", page.base));
         let choice = |domain: &Domain| Choice { name: domain.name.clone(), is_selected: domain.name == form.domain };
         Ok(Self {
             is_admin,
@@ -143,8 +143,8 @@ async fn issue(fleet: &Fleet, page: &Page, form: &TokenForm) -> Result<Notice, P
     let tags = form.tags.split(',').map(str::trim).filter(|tag| !tag.is_empty()).map(value_parsers::label);
     let tags = tags.collect::<Result<Vec<_>, _>>().map_err(|why| invalid("Tags", why))?;
 
-    let new = NewToken { domain: &form.domain, uses, lasts, tags: &tags, name: &name };
-    let (token, expires_ms) = Box::pin(new.make(&fleet.session)).await?;
+    let new_token = NewToken { domain: &form.domain, uses, lasts, tags: &tags, name: &name };
+    let (token, expires_ms) = Box::pin(new_token.make(&fleet.session)).await?;
     let command = page.operator_command("token create").option("--name", &name).option("--domain", &form.domain);
     let command = command.option("--uses", uses.to_string()).option("--expires", form.expires.trim());
     let machines = human::counted(uses.into(), "machine");
@@ -152,7 +152,7 @@ async fn issue(fleet: &Fleet, page: &Page, form: &TokenForm) -> Result<Notice, P
     let mut text = format!("The token can enroll {machines} until {until}. It is shown only once.");
     text.extend(loopback_warning(&fleet.session).map(|warning| format!(" {warning}")));
     let command = tags.iter().fold(command, |command, tag| command.option("--tag", tag));
-    Ok(Notice { token: Some(page::NewToken::Enrollment(token.to_text())), ..Notice::new(text, command) })
+    Ok(Notice { token: Some(page::NoticeToken::Enrollment(token.to_text())), ..Notice::new(text, command) })
 }
 
 pub(super) async fn create(

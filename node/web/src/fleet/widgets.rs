@@ -120,10 +120,10 @@ pub(super) struct Pager {
 }
 
 impl Pager {
-    /// `wanted` is the parameter `page` of the request, and `href` is the table's address without it.
-    pub(super) fn new(total: usize, wanted: &str, href: &str) -> Self {
+    /// `requested_page` is the parameter `page` of the request, and `href` is the table's address without it.
+    pub(super) fn new(total: usize, requested_page: &str, href: &str) -> Self {
         let last = total.div_ceil(PAGE_ROWS).max(1);
-        let number = wanted.parse::<usize>().unwrap_or(1).clamp(1, last);
+        let number = requested_page.parse::<usize>().unwrap_or(1).clamp(1, last);
         let range = (number - 1) * PAGE_ROWS..total.min(number * PAGE_ROWS);
         let link = |number: usize| format!("{href}{}page={number}", if href.contains('?') { '&' } else { '?' });
         let [from, to, all] = [range.start + 1, range.end, total].map(|count| human::count(count as u64));

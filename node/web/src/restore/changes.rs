@@ -181,7 +181,8 @@ async fn pair(
     since: &str,
 ) -> Result<(ListedSnapshot, ListedSnapshot), PageError> {
     let other = if since.is_empty() {
-        let records: Vec<SnapshotRecord> = state.snapshots().await?.iter().map(|it| it.record.clone()).collect();
+        let records: Vec<SnapshotRecord> =
+            state.snapshots().await?.iter().map(|listed| listed.record.clone()).collect();
         let previous = predecessor(&records, &chosen.record).and_then(|record| state.catalog.get(&record.id));
         previous.unwrap_or_else(|| chosen.clone())
     } else {

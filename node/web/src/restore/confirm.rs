@@ -130,11 +130,11 @@ impl Changes {
 impl ConfirmPage {
     /// Makes the page. For a restore in place, that takes a dry run.
     async fn new(state: &State, page: Page, item: &Item, plan: &Plan, in_place: bool) -> Result<Self, PageError> {
-        let tried = if in_place { Box::pin(dry_run(state, plan)).await } else { Ok(Changes::default()) };
+        let dry_run_result = if in_place { Box::pin(dry_run(state, plan)).await } else { Ok(Changes::default()) };
         let Item { snapshot, path, .. } = item;
         let mut frame = state.frame_of(&snapshot.id, Some(path)).await?;
         frame.notices.extend_from_slice(&plan.notices);
-        if tried.as_ref().is_ok_and(|changes| changes.has_withheld) {
+        if dry_run_result.as_ref().is_ok_and(|changes| changes.has_withheld) {
             frame.notices.extend(display::notices(&[Caution::Withheld], None));
         }
         Ok(Self {
@@ -150,8 +150,8 @@ impl ConfirmPage {
             backed_up: format!("{} from {}", snapshot.id.short(), human::time(snapshot.taken_at())),
             destination: safe_path(&plan.destination),
             unwritable: plan.unwritable.as_deref().map(safe_path),
-            error: tried.as_ref().err().cloned(),
-            changes: tried.unwrap_or_default(),
+            error: dry_run_result.as_ref().err().cloned(),
+            changes: dry_run_result.unwrap_or_default(),
             command: plan.command.clone(),
         })
     }
@@ -169,19 +169,19 @@ pub(super) async fn show(
 }
 
 /// Repeats the dry run of a restore in place. Returns a new preview unless the restore would overwrite exactly the
-/// paths whose digest is `agreed`.
+/// paths whose digest is `agreed_digest`.
 pub(super) async fn preview_if_changed(
     state: &State,
     page: &Page,
     item: &Item,
     plan: &Plan,
-    agreed: &str,
+    agreed_digest: &str,
 ) -> Result<Option<Response>, PageError> {
     let preview = ConfirmPage::new(state, page.clone(), item, plan, true).await?;
     if let Some(error) = preview.error {
         return Err(error);
     }
-    if preview.changes.digest() == agreed {
+    if preview.changes.digest() == agreed_digest {
         return Ok(None);
     }
     let html = render(&ConfirmPage { is_outdated: true, ..preview })?;

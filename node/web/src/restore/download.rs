@@ -40,17 +40,17 @@ pub(super) async fn file(
     let reader = open(&state, &item)?;
     // Without a strong validator, Chromium takes a response that is shorter than its announced length for complete.
     let len = reader.size();
-    let tag = format!("\"{}\"", item.snapshot.id);
-    let resumed = resume_offset(&request, &tag).filter(|offset| *offset < len);
-    let offset = resumed.unwrap_or(0);
+    let etag = format!("\"{}\"", item.snapshot.id);
+    let resumed_at = resume_offset(&request, &etag).filter(|offset| *offset < len);
+    let offset = resumed_at.unwrap_or(0);
     let body = body(reader, offset, &item.path).await?;
     let mut headers = vec![
         (header::CONTENT_LENGTH, (len - offset).to_string()),
         (header::ACCEPT_RANGES, "bytes".to_owned()),
-        (header::ETAG, tag),
+        (header::ETAG, etag),
     ];
-    headers.extend(resumed.map(|offset| (header::CONTENT_RANGE, format!("bytes {offset}-{}/{len}", len - 1))));
-    let status = if resumed.is_some() { StatusCode::PARTIAL_CONTENT } else { StatusCode::OK };
+    headers.extend(resumed_at.map(|offset| (header::CONTENT_RANGE, format!("bytes {offset}-{}/{len}", len - 1))));
+    let status = if resumed_at.is_some() { StatusCode::PARTIAL_CONTENT } else { StatusCode::OK };
     Ok((status, AppendHeaders(headers), attachment(&file_name(&item.path, None), body)).into_response())
 }
 
@@ -109,8 +109,8 @@ fn failed(path: &Path, error: &RepoError) -> io::Error {
 }
 
 /// The start of a range of the form `bytes=N-`. Other ranges get the whole file, as HTTP allows.
-fn resume_offset(request: &HeaderMap, tag: &str) -> Option<u64> {
-    let is_same_file = request.get(header::IF_RANGE).is_none_or(|wanted| wanted.as_bytes() == tag.as_bytes());
+fn resume_offset(request: &HeaderMap, etag: &str) -> Option<u64> {
+    let is_same_file = request.get(header::IF_RANGE).is_none_or(|wanted| wanted.as_bytes() == etag.as_bytes());
     if !is_same_file {
         return None;
     }
@@ -137,11 +137,11 @@ fn attachment(name: &Path, body: Body) -> Response {
 /// The header that names a download (RFC 6266). Browsers need UTF-8, so other bytes become underscores.
 fn disposition(name: &Path) -> String {
     let name = String::from_utf8_lossy(name.as_os_str().as_bytes());
-    let name = name.replace(|it: char| it.is_control() || it == char::REPLACEMENT_CHARACTER, "_");
-    let is_plain = |it: char| it.is_ascii_alphanumeric() || "._-".contains(it);
+    let name = name.replace(|character: char| character.is_control() || character == char::REPLACEMENT_CHARACTER, "_");
+    let is_plain = |character: char| character.is_ascii_alphanumeric() || "._-".contains(character);
     let escape =
         |byte: u8| if is_plain(char::from(byte)) { char::from(byte).to_string() } else { format!("%{byte:02X}") };
-    let ascii = name.replace(|it| !is_plain(it), "_");
+    let ascii = name.replace(|character| !is_plain(character), "_");
     let escaped: String = name.bytes().map(escape).collect();
     format!("attachment; filename=\"{ascii}\"; filename*=UTF-8''{escaped}")
 }

@@ -51,11 +51,11 @@ struct VersionRow {
 
 pub(super) async fn show(state: Shared, page: Page, Query(address): Query<Address>) -> Result<Response, PageError> {
     let path = address.path()?;
-    let never = CancellationToken::new();
+    let never_cancelled = CancellationToken::new();
     state.snapshots().await?;
-    let found = snapshots::versions(&state.catalog, &path, &never).await?;
+    let results = snapshots::versions(&state.catalog, &path, &never_cancelled).await?;
     let address = if address.snapshot.is_empty() {
-        match newest_source(&found) {
+        match newest_source(&results) {
             Some(id) => Address::new(&id, &path),
             None => return Err(PageError::not_found(format!("{} is not in any snapshot", safe_path(&path)))),
         }
@@ -83,25 +83,25 @@ pub(super) async fn show(state: Shared, page: Page, Query(address): Query<Addres
         backed_up: format!("{} from {}", id.short(), human::time(item.snapshot.taken_at())),
         is_regular_file,
         preview,
-        versions: versions(&found, &id),
-        unreadable: search::unreadable(&found),
+        versions: versions(&results, &id),
+        unreadable: search::unreadable(&results),
         commands,
         page,
     })
 }
 
 /// The snapshot from which to read the newest version of the file. Returns `None` if no snapshot has the file.
-fn newest_source(found: &SearchResults) -> Option<SnapshotId> {
-    Some(found.source_of(found.paths.first()?.versions.first()?)?.record.id)
+fn newest_source(results: &SearchResults) -> Option<SnapshotId> {
+    Some(results.source_of(results.paths.first()?.versions.first()?)?.record.id)
 }
 
-fn versions(found: &SearchResults, selected: &SnapshotId) -> Vec<VersionRow> {
-    let Some(path) = found.paths.first() else { return Vec::new() };
+fn versions(results: &SearchResults, selected: &SnapshotId) -> Vec<VersionRow> {
+    let Some(path) = results.paths.first() else { return Vec::new() };
     let describe = |version: &Version| {
         Some(VersionRow {
-            row: Row::new(&found.source_of(version)?.record.id, &path.path, &version.entry),
+            row: Row::new(&results.source_of(version)?.record.id, &path.path, &version.entry),
             snapshots: human::counted(version.snapshots.count() as u64, "snapshot"),
-            is_selected: found.snapshots_of(version).any(|listed| listed.record.id == *selected),
+            is_selected: results.snapshots_of(version).any(|listed| listed.record.id == *selected),
         })
     };
     path.versions.iter().filter_map(describe).collect()

@@ -100,11 +100,13 @@ pub(super) async fn show(state: Shared, page: Page, Query(address): Query<Addres
         Ok(snapshot) => view.lookup(snapshot, &path).await,
         Err(error) => Err(error.clone()),
     };
-    let here = Address::new(&id, &path);
+    let folder_address = Address::new(&id, &path);
     let contents = match entry.map(|entry| entry.what) {
         Ok(What::Directory { content }) if address.by_size => list_by_size(&state, &view, content, &id, &path).await?,
         Ok(What::Directory { content }) => list(&state, &view, content, &listed, &path, &address).await?,
-        Ok(_) => return Ok(Redirect::to(&format!("{}/restore/file?{}", page.base, here.query())).into_response()),
+        Ok(_) => {
+            return Ok(Redirect::to(&format!("{}/restore/file?{}", page.base, folder_address.query())).into_response());
+        }
         // The snapshot menu stays on the page, because another snapshot may have the folder.
         Err(error) if matches!(error.kind, Kind::NotFound | Kind::Corrupt) => {
             Contents { error: Some(error.into()), ..Contents::default() }
@@ -128,7 +130,7 @@ pub(super) async fn show(state: Shared, page: Page, Query(address): Query<Addres
         shows_hidden: address.hidden,
         name: display::name(&path),
         crumbs: display::crumbs(&id, &path),
-        address: here,
+        address: folder_address,
         by_size: address.by_size,
         choices: choices(&state.catalog.snapshots(), &listed),
         contents,
@@ -151,13 +153,13 @@ async fn list(
     let query = |from: String, hidden: bool| Address { from, hidden, ..Address::new(snapshot, path) }.query();
     // One entry more than fits is read, because its name is where the next page starts.
     let mut listed = view.list(directory, just_before(address::decode(from)), ROWS_MAX + 1).await?;
-    let following = if listed.entries.len() > ROWS_MAX { listed.entries.pop() } else { None };
-    let next = following.map(|entry| query(address::encode(&entry.name.0), address.hidden));
+    let first_of_next_page = if listed.entries.len() > ROWS_MAX { listed.entries.pop() } else { None };
+    let next = first_of_next_page.map(|entry| query(address::encode(&entry.name.0), address.hidden));
     let is_paged = next.is_some() || !from.is_empty();
 
     let sources = display::sources(chosen);
     let leads_to_source =
-        |entry: &Entry| sources.iter().any(|it| it.starts_with(path.join(stored_path(&entry.name.0))));
+        |entry: &Entry| sources.iter().any(|source| source.starts_with(path.join(stored_path(&entry.name.0))));
     let is_hidden = |entry: &Entry| state.is_own_files && entry.name.0.starts_with(b".") && !leads_to_source(entry);
     let hidden = listed.entries.iter().filter(|entry| is_hidden(entry)).count() as u64;
     listed.entries.retain(|entry| address.hidden || !is_hidden(entry));

@@ -1,9 +1,9 @@
 //! The Restore pages, which search, browse, download and restore one machine's snapshots.
 //!
 //! `folder` and `search` lead to a path, and `file` to one of its versions. `download` sends content to the browser.
-//! `confirm` previews a restore on this machine, and `runs` carries it out. All links name a snapshot and a path in the way
-//! that `address` defines, and `picks` adds the entries that are ticked there. `changes` compares two snapshots. `sizes`
-//! and `additions` show what makes a backup large.
+//! `confirm` previews a restore on this machine, and `runs` carries it out. All links name a snapshot and a path in
+//! the way that `address` defines, and `picks` adds the entries that are ticked there. `changes` compares two
+//! snapshots. `sizes` and `additions` show what makes a backup large.
 
 mod additions;
 mod address;
@@ -320,7 +320,7 @@ impl State {
 fn is_current(listing: &[ListedSnapshot], records: &[SnapshotRecord]) -> bool {
     let by_id: BTreeMap<SnapshotId, &SnapshotRecord> = records.iter().map(|record| (record.id, record)).collect();
     let is_same =
-        |listed: &ListedSnapshot| by_id.get(&listed.record.id).is_some_and(|it| it.more == listed.record.more);
+        |listed: &ListedSnapshot| by_id.get(&listed.record.id).is_some_and(|record| record.more == listed.record.more);
     let was_read = |listed: &ListedSnapshot| !listed.contents.as_ref().is_err_and(|error| error.kind == Kind::Retry);
     by_id.len() == listing.len() && listing.iter().all(|listed| is_same(listed) && was_read(listed))
 }

@@ -101,7 +101,8 @@ fn decode_text(start: &[u8], is_cut: bool) -> Option<String> {
     let invalid: usize = start.utf8_chunks().map(|chunk| chunk.invalid().len()).sum();
     let multibyte = start.iter().filter(|byte| !byte.is_ascii()).count() - invalid;
     // The text counts as UTF-8 if valid non-ASCII bytes are no fewer than invalid ones, or if only its end is cut.
-    let is_utf8 = multibyte >= invalid || str::from_utf8(start).is_err_and(|it| is_cut && it.error_len().is_none());
+    let is_utf8 =
+        multibyte >= invalid || str::from_utf8(start).is_err_and(|error| is_cut && error.error_len().is_none());
     let text: String = match start {
         _ if start.starts_with(b"%PDF-") => return None,
         // Without a byte order mark, the zero halves of leading ASCII characters show the byte order.

@@ -165,15 +165,15 @@ impl Jobs {
 
 impl Job {
     fn status(&self) -> Status {
-        let done = self.progress.bytes_done();
+        let bytes_done = self.progress.bytes_done();
         let waiting = self.progress.waiting();
         let mut window = self.window.lock().unwrap_or_else(PoisonError::into_inner);
-        let rate = window.measure(self.clock.monotonic(), done, waiting.is_some());
-        let completion = Completion::new(done, self.progress.bytes_expected(), rate);
+        let rate = window.measure(self.clock.monotonic(), bytes_done, waiting.is_some());
+        let completion = Completion::new(bytes_done, self.progress.bytes_expected(), rate);
         let text = match waiting {
             _ if self.cancel.is_cancelled() => "Stopping…".into(),
             Some(reason) => format!("Waiting: {}", safe(&reason)),
-            None => activity::amount(completion, self.progress.files.get(), done),
+            None => activity::amount(completion, self.progress.files.get(), bytes_done),
         };
         let percent = completion.map(|completion| completion.percent);
         Status { text, percent, has_ended: self.ended.is_cancelled() }
@@ -203,8 +203,8 @@ pub(super) async fn start(
 }
 
 async fn carry_out(state: Arc<State>, plan: Plan, run: Arc<Job>) {
-    let done = state.catalog.restore(plan.requests, run.progress.clone(), run.cancel.clone()).await;
-    let mut report = done.map_or_else(Report::of_error, |outcome| Report::of_outcome(&outcome, plan.is_whole));
+    let result = state.catalog.restore(plan.requests, run.progress.clone(), run.cancel.clone()).await;
+    let mut report = result.map_or_else(Report::of_error, |outcome| Report::of_outcome(&outcome, plan.is_whole));
     report.paragraphs.extend(run.progress.warnings());
     let _ = run.report.set(report);
     run.ended.cancel();
@@ -278,7 +278,8 @@ impl Report {
 /// One line for each of the first paths that failed, and one that counts the rest.
 pub(super) fn problems(problems: &Problems) -> Vec<String> {
     let listed = problems.named.iter().take(PROBLEMS_LISTED_MAX);
-    let mut lines: Vec<String> = listed.map(|it| format!("{}: {}", safe_path(&it.path), safe(&it.reason))).collect();
+    let mut lines: Vec<String> =
+        listed.map(|problem| format!("{}: {}", safe_path(&problem.path), safe(&problem.reason))).collect();
     let rest = problems.count.saturating_sub(lines.len() as u64);
     if rest > 0 {
         lines.push(format!("and {} more", human::count(rest)));

@@ -125,7 +125,7 @@ pub(super) async fn show(state: Shared, page: Page, Query(query): Query<SearchQu
 
     let skips_hidden = state.is_own_files && !page.is_household() && !query.hidden && !names_hidden(text);
     let with_hidden = [("pattern", text), ("hidden", "true")];
-    let shown = SearchPage {
+    let search_page = SearchPage {
         frame: Frame { pattern: text.to_owned(), ..state.frame_of_all().await? },
         error: None,
         with_hidden: skips_hidden
@@ -142,18 +142,22 @@ pub(super) async fn show(state: Shared, page: Page, Query(query): Query<SearchQu
             pattern.without_hidden(listing.iter().flat_map(display::sources).collect::<BTreeSet<_>>())
         }
         Ok(pattern) => pattern,
-        Err(error) => return render(&SearchPage { error: Some(error.into()), ..shown }),
+        Err(error) => return render(&SearchPage { error: Some(error.into()), ..search_page }),
     };
-    respond_with_results(state, shown, pattern).await
+    respond_with_results(state, search_page, pattern).await
 }
 
 /// Sends a whole page if the search ends soon. Otherwise the page is streamed, with each result as it is found.
-async fn respond_with_results(state: Shared, shown: SearchPage, pattern: NamePattern) -> Result<Response, PageError> {
+async fn respond_with_results(
+    state: Shared,
+    search_page: SearchPage,
+    pattern: NamePattern,
+) -> Result<Response, PageError> {
     let snapshots = human::counted(state.catalog.snapshots().len() as u64, "snapshot");
-    let (top, bottom) = around_gap(&shown)?;
+    let (top, bottom) = around_gap(&search_page)?;
     let (sender, rows) = mpsc::channel(RESULTS_MAX);
-    let is_of_this_machine = !shown.page.is_read_by_kit() && !shown.page.is_household();
-    let mut results = search(state, pattern, shown.page.base, is_of_this_machine, sender).boxed();
+    let is_of_this_machine = !search_page.page.is_read_by_kit() && !search_page.page.is_household();
+    let mut results = search(state, pattern, search_page.page.base, is_of_this_machine, sender).boxed();
     if let Ok(results) = tokio::time::timeout(QUIET_TIME, &mut results).await {
         return Ok(Html([top, results?, bottom].concat()).into_response());
     }
@@ -182,21 +186,26 @@ async fn search(
             _ = rows.try_send(row);
         }
     };
-    let never = CancellationToken::new();
-    let found = snapshots::find(&state.catalog, pattern, Path::new("/"), RESULTS_MAX, &mut on_match, &never).await?;
-    let count = match found.paths.len() {
+    let never_cancelled = CancellationToken::new();
+    let results =
+        snapshots::find(&state.catalog, pattern, Path::new("/"), RESULTS_MAX, &mut on_match, &never_cancelled).await?;
+    let count = match results.paths.len() {
         0 => "No results".into(),
-        count if found.is_truncated => format!("More than {count} results"),
+        count if results.is_truncated => format!("More than {count} results"),
         count => human::counted(count as u64, "result"),
     };
     // The paths of another machine say nothing about this one's.
-    let missing = if is_of_this_machine { missing_paths(&state, &found).await } else { BTreeSet::new() };
+    let missing = if is_of_this_machine { missing_paths(&state, &results).await } else { BTreeSet::new() };
     html(&Results {
         base,
-        results: found.paths.iter().filter_map(|path| describe(&found, path, missing.contains(&path.path))).collect(),
-        heading: format!("{count} in {}", human::counted(found.listing.len() as u64, "snapshot")),
-        is_truncated: found.is_truncated,
-        unreadable: unreadable(&found),
+        results: results
+            .paths
+            .iter()
+            .filter_map(|path| describe(&results, path, missing.contains(&path.path)))
+            .collect(),
+        heading: format!("{count} in {}", human::counted(results.listing.len() as u64, "snapshot")),
+        is_truncated: results.is_truncated,
+        unreadable: unreadable(&results),
     })
 }
 
@@ -246,9 +255,9 @@ fn expand_home(pattern: &str, home: Option<String>) -> String {
 }
 
 /// The matching paths that do not exist on this machine now.
-async fn missing_paths(state: &State, found: &SearchResults) -> BTreeSet<PathBuf> {
+async fn missing_paths(state: &State, results: &SearchResults) -> BTreeSet<PathBuf> {
     let files = state.env.files.clone();
-    let mut paths: BTreeSet<PathBuf> = found.paths.iter().map(|found| found.path.clone()).collect();
+    let mut paths: BTreeSet<PathBuf> = results.paths.iter().map(|results| results.path.clone()).collect();
     let stat_all = move || {
         let is_missing = |path: &Path| files.stat(path).is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
         paths.retain(|path| is_of_this_system(path) && is_missing(path));
@@ -259,27 +268,27 @@ async fn missing_paths(state: &State, found: &SearchResults) -> BTreeSet<PathBuf
 
 /// The result row for a path, which shows its newest version. `is_missing` says that the path does not exist on this
 /// machine now, and adds the link that restores it in place.
-fn describe(found: &SearchResults, path: &FoundPath, is_missing: bool) -> Option<Match> {
+fn describe(results: &SearchResults, path: &FoundPath, is_missing: bool) -> Option<Match> {
     let newest = path.versions.first()?;
-    let last = newest.snapshots.iter().next_back()?;
-    let series = found.listing.get(last)?.record.commit.series;
+    let last_index = newest.snapshots.iter().next_back()?;
+    let series = results.listing.get(last_index)?.record.commit.series;
     let supersedes = |listed: &ListedSnapshot| listed.can_be_latest() && listed.record.commit.series == series;
-    let source = found.source_of(newest)?.record.id;
+    let source = results.source_of(newest)?.record.id;
     Some(Match {
         row: Row::new(&source, &path.path, &newest.entry),
         put_back: is_missing.then(|| Address { in_place: true, ..Address::new(&source, &path.path) }.query()),
         folder: path.path.parent().map(safe_path).unwrap_or_default(),
         versions: path.versions.len(),
-        is_gone: found.listing.iter().skip(last + 1).any(supersedes),
+        is_gone: results.listing.iter().skip(last_index + 1).any(supersedes),
     })
 }
 
 /// A warning if parts of snapshots could not be searched.
-pub(super) fn unreadable(found: &SearchResults) -> Option<String> {
-    let first = found.unreadable.first()?;
+pub(super) fn unreadable(results: &SearchResults) -> Option<String> {
+    let first = results.unreadable.first()?;
     Some(format!(
         "This list may be incomplete, because {} could not be read, such as {} in snapshot {}: {}.",
-        human::counted(found.unreadable.len() as u64, "folder"),
+        human::counted(results.unreadable.len() as u64, "folder"),
         safe_path(&first.path),
         first.snapshot.short(),
         first.error.full_message()

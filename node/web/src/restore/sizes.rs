@@ -27,8 +27,8 @@ pub(super) async fn measure_briefly(state: &State, view: &View, entries: &[Entry
         let mut sizes = state.sizes.lock().await;
         for (entry, size) in entries.iter().zip(&mut measured) {
             // The folder can be shown without sizes, also while the storage does not answer.
-            let Ok(found) = sizes.of(view, entry).await else { return };
-            *size = found;
+            let Ok(folder_size) = sizes.of(view, entry).await else { return };
+            *size = folder_size;
         }
     };
     let _ = tokio::time::timeout(MEASURE_TIMEOUT, measure).await;

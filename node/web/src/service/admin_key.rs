@@ -63,15 +63,15 @@ pub(super) fn check_password(service: &Home, password: &Passphrase) -> Result<()
     Ok(())
 }
 
-/// The name of a service's admin key in `admin list` and in the audit log. `person` is the name of its other key.
-fn name_of(person: &str) -> String {
-    format!("{person}-admin")
+/// The name of a service's admin key in `admin list` and in the audit log. `person_name` is the name of its other key.
+fn name_of(person_name: &str) -> String {
+    format!("{person_name}-admin")
 }
 
 /// The admin keys of other services, which may be gone.
-pub(super) fn of_other_services(keyset: &Keyset, person: &str) -> Vec<String> {
+pub(super) fn of_other_services(keyset: &Keyset, person_name: &str) -> Vec<String> {
     let names = keyset.admins.iter().map(|admin| admin.name.clone());
-    names.filter(|name| name.starts_with("web-") && name.ends_with("-admin") && *name != name_of(person)).collect()
+    names.filter(|name| name.starts_with("web-") && name.ends_with("-admin") && *name != name_of(person_name)).collect()
 }
 
 /// The command that withdraws a service's admin key.
@@ -79,9 +79,9 @@ pub(super) fn removal(name: &str) -> Command {
     command!("nuthatch admin remove {} --yes", name)
 }
 
-/// The admin key that the cluster lists for the service whose other key is named `person`.
-pub(super) fn listed<'a>(keyset: &'a Keyset, person: &str) -> Option<&'a Admin> {
-    keyset.admins.iter().find(|admin| admin.name == name_of(person))
+/// The admin key that the cluster lists for the service whose other key is named `person_name`.
+pub(super) fn listed<'a>(keyset: &'a Keyset, person_name: &str) -> Option<&'a Admin> {
+    keyset.admins.iter().find(|admin| admin.name == name_of(person_name))
 }
 
 /// The change to a service's admin key. Making it writes nothing.
@@ -96,16 +96,16 @@ pub(super) enum Plan {
 
 impl Plan {
     /// The plan for a service that has no admin key.
-    pub(super) fn first(admin: &Home, grant: Option<&AdminGrant>) -> Result<Self, CliError> {
+    pub(super) fn first(admin_home: &Home, grant: Option<&AdminGrant>) -> Result<Self, CliError> {
         let Some(grant) = grant else { return Ok(Self::Without) };
         let unlock = grant.unlock.clone();
         let unlock = unlock.ok_or_else(|| CliError::usage("the service's admin key needs an unlock passphrase"))?;
-        Ok(Self::Create { unlock, root: admin.open_root_key(&grant.root)?, replaced: None })
+        Ok(Self::Create { unlock, root: admin_home.open_root_key(&grant.root)?, replaced: None })
     }
 
     /// The plan for a service whose key gets a new passphrase. The old one may be forgotten or stolen.
-    pub(super) fn replace(key: Admin, admin: &Home, grant: Option<&AdminGrant>) -> Result<Self, CliError> {
-        let mut plan = Self::first(admin, grant)?;
+    pub(super) fn replace(key: Admin, admin_home: &Home, grant: Option<&AdminGrant>) -> Result<Self, CliError> {
+        let mut plan = Self::first(admin_home, grant)?;
         if let Self::Create { replaced, .. } = &mut plan {
             *replaced = Some(key);
         }
@@ -115,29 +115,30 @@ impl Plan {
     /// The plan for a service whose key the cluster lists.
     pub(super) fn keep(
         key: &Admin,
-        admin: &Home,
+        admin_home: &Home,
         service: Option<&Home>,
         grant: Option<&AdminGrant>,
     ) -> Result<Self, CliError> {
-        let replace = format!("To replace it, run {}, and then this command with --role admin.", removal(&key.name));
+        let replace_hint =
+            format!("To replace it, run {}, and then this command with --role admin.", removal(&key.name));
         let file = service.and_then(|service| service.service_key().ok().flatten());
         let Some(file) = file.filter(|file| file.public().is_ok_and(|public| public == key.key)) else {
-            return Err(CliError::invalid("the service's admin key is missing from its directory").hint(replace));
+            return Err(CliError::invalid("the service's admin key is missing from its directory").hint(replace_hint));
         };
         let unlock = grant.and_then(|grant| grant.unlock.as_ref());
         if unlock.is_some_and(|unlock| file.open(KeyKind::Service, unlock).is_err()) {
-            return Err(CliError::invalid("the service has an admin key with another passphrase").hint(replace));
+            return Err(CliError::invalid("the service has an admin key with another passphrase").hint(replace_hint));
         }
-        let root = grant.map(|grant| admin.open_root_key(&grant.root)).transpose()?;
+        let root = grant.map(|grant| admin_home.open_root_key(&grant.root)).transpose()?;
         Ok(Self::Keep { key: key.clone(), root })
     }
 
     /// Carries the plan out, and returns the name of the service's admin key if it has one.
     pub(super) async fn apply(
         self,
-        admin: &OperatorSession,
+        session: &OperatorSession,
         service: &Home,
-        person: &str,
+        person_name: &str,
     ) -> Result<Option<String>, CliError> {
         let (key, root) = match self {
             Self::Without => {
@@ -148,16 +149,16 @@ impl Plan {
             Self::Keep { key, root: Some(root) } => (key, root),
             Self::Create { unlock, root, replaced } => {
                 if let Some(replaced) = replaced {
-                    let _guard = admin.home.lock()?;
-                    let leaving = admin.operator.leaving(&replaced).await?;
+                    let _guard = session.home.lock()?;
+                    let leaving = session.operator.leaving(&replaced).await?;
                     leaving.remove(&Default::default(), &root).await.map_err(again)?;
                 }
-                let public = service.replace_service_key(&unlock, &*admin.env().rng)?;
-                (Admin::new(name_of(person), public), root)
+                let public = service.replace_service_key(&unlock, &*session.env().rng)?;
+                (Admin::new(name_of(person_name), public), root)
             }
         };
-        let _guard = admin.home.lock()?;
-        let changed = admin.operator.add_admin(key, &root).await.map_err(again)?;
+        let _guard = session.home.lock()?;
+        let changed = session.operator.add_admin(key, &root).await.map_err(again)?;
         Ok(Some(changed.admin.name))
     }
 }

@@ -221,7 +221,7 @@ async fn init(args: InitArgs, output: Output) -> Result<(), CliError> {
     if unlock_file.is_some() && !is_admin {
         return Err(CliError::usage("--unlock-passphrase-file needs --role admin"));
     }
-    let mut new = NewService {
+    let mut service = NewService {
         settings: args.settings.or_saved(&directory),
         directory,
         may_order: args.role.map(|role| role != "viewer").or(args.household.then_some(true)),
@@ -231,10 +231,10 @@ async fn init(args: InitArgs, output: Output) -> Result<(), CliError> {
         is_household: args.household,
     };
     if is_admin {
-        new.check_for_admin()?;
+        service.check_for_admin()?;
     }
-    new.check()?;
-    let file = args.login.password_file.as_deref();
+    service.check()?;
+    let password_file = args.login.password_file.as_deref();
     let prepared = OperatorSession::with(&args.home, async |session| {
         let mut root = None;
         if is_admin {
@@ -243,21 +243,22 @@ async fn init(args: InitArgs, output: Output) -> Result<(), CliError> {
             session.home.open_root_key(&passphrase)?;
             root = Some(passphrase);
         }
-        let needs_password = args.household || file.is_some() || !new.directory.join(login_file::FILE).exists();
+        let needs_password =
+            args.household || password_file.is_some() || !service.directory.join(login_file::FILE).exists();
         if needs_password {
-            new.password = Some(new_password(file)?);
+            service.password = Some(new_password(password_file)?);
         }
         if let Some(root) = root {
             let unlock = if args.household {
-                new.password.clone()
-            } else if unlock_file.is_some() || new.listed_admin_key(session).await?.is_none() {
+                service.password.clone()
+            } else if unlock_file.is_some() || service.listed_admin_key(session).await?.is_none() {
                 Some(new_unlock_passphrase(unlock_file, "--unlock-passphrase-file")?)
             } else {
                 None
             };
-            new.admin = Some(AdminGrant { root, unlock });
+            service.admin = Some(AdminGrant { root, unlock });
         }
-        Box::pin(new.prepare(session)).await
+        Box::pin(service.prepare(session)).await
     })
     .await?;
     output.result(&prepared, || prepared.text());
@@ -266,19 +267,19 @@ async fn init(args: InitArgs, output: Output) -> Result<(), CliError> {
 
 async fn password(args: NewPasswordArgs, output: Output) -> Result<(), CliError> {
     let directory = args.login.dir.path()?;
-    let file = args.login.dir.logins()?;
+    let login_file = args.login.dir.logins()?;
     let password = new_password(args.login.password_file.as_deref())?;
     if household::is_household(&directory) {
         let settings = Settings::load(&directory)?;
-        let new = NewService::household(directory, settings, password, args.root.passphrase()?);
+        let service = NewService::household(directory, settings, password, args.root.passphrase()?);
         OperatorSession::with(&args.home, async |session| {
             // A change of the password must not undo a withdrawal.
-            if new.listed_admin_key(session).await?.is_none() {
-                let init = command!("nuthatch web init {} --household", new.settings.url);
+            if service.listed_admin_key(session).await?.is_none() {
+                let init = command!("nuthatch web init {} --household", service.settings.url);
                 return Err(CliError::invalid("the page's admin key was withdrawn")
                     .hint(format!("To give it a new key and a new password, run {init}.")));
             }
-            Box::pin(new.prepare(session)).await.map(drop)
+            Box::pin(service.prepare(session)).await.map(drop)
         })
         .await?;
         output.note(&format!(
@@ -288,7 +289,7 @@ async fn password(args: NewPasswordArgs, output: Output) -> Result<(), CliError>
         ));
     } else {
         admin_key::check_password(&Home::on(Arc::new(open_directory(&directory)?)), &password)?;
-        file.set_password(&SystemClock::new(), &password).await?;
+        login_file.set_password(&SystemClock::new(), &password).await?;
     }
     output.result(Changed { acted: true }, || "Changed the password, and signed out all browsers.".into());
     Ok(())
@@ -316,27 +317,35 @@ fn files(args: &FilesArgs, output: Output) -> Result<(), CliError> {
 }
 
 async fn sessions(args: SessionsArgs, output: Output) -> Result<(), CliError> {
-    let file = args.dir.logins()?;
+    let login_file = args.dir.logins()?;
     let clock = SystemClock::new();
-    let before = file.read()?.current(clock.now());
+    let signed_in = login_file.read()?.current(clock.now());
     let revoked = if let Some(wanted) = &args.revoke {
-        let chosen =
-            choose::choose(&before, wanted, "session", "nuthatch web sessions", |it| it.id(), |it| it.id().into())?;
-        file.update(&clock, |logins: &mut Logins| logins.sessions.retain(|it| it.id() != chosen.id())).await?;
+        let chosen = choose::choose(
+            &signed_in,
+            wanted,
+            "session",
+            "nuthatch web sessions",
+            |session| session.id(),
+            |session| session.id().into(),
+        )?;
+        login_file
+            .update(&clock, |logins: &mut Logins| logins.sessions.retain(|session| session.id() != chosen.id()))
+            .await?;
         1
     } else if args.revoke_all {
-        file.update(&clock, |logins: &mut Logins| logins.sessions.clear()).await?;
-        before.len()
+        login_file.update(&clock, |logins: &mut Logins| logins.sessions.clear()).await?;
+        signed_in.len()
     } else {
         0
     };
-    let sessions = file.read()?.current(clock.now());
-    let listed = sessions.iter().map(|it| Listed {
-        id: it.id(),
-        browser: &it.browser,
-        address: it.address.to_string(),
-        created_ms: it.created.0,
-        used_ms: it.used.0,
+    let sessions = login_file.read()?.current(clock.now());
+    let listed = sessions.iter().map(|session| Listed {
+        id: session.id(),
+        browser: &session.browser,
+        address: session.address.to_string(),
+        created_ms: session.created.0,
+        used_ms: session.used.0,
     });
     output.result(Listing { revoked, sessions: listed.collect() }, || {
         if revoked > 0 {
@@ -350,9 +359,9 @@ async fn sessions(args: SessionsArgs, output: Output) -> Result<(), CliError> {
             return "No browser is signed in.".into();
         }
         let mut rows = vec![["ID", "BROWSER", "ADDRESS", "SIGNED IN", "LAST USED"].map(String::from).to_vec()];
-        for it in &sessions {
-            let [created, used] = [it.created, it.used].map(human::time);
-            rows.push(vec![it.id().into(), it.browser.clone(), it.address.to_string(), created, used]);
+        for session in &sessions {
+            let [created, used] = [session.created, session.used].map(human::time);
+            rows.push(vec![session.id().into(), session.browser.clone(), session.address.to_string(), created, used]);
         }
         human::columns(&rows, &[])
     });

@@ -186,9 +186,9 @@ impl Gate {
             self.record_use(session.id(), address).await;
         }
         let notices = {
-            let mut all = self.notices.lock().unwrap_or_else(PoisonError::into_inner);
-            all.retain(|id, _| sessions.iter().any(|session| session.id() == id));
-            all.entry(session.id().to_owned()).or_default().clone()
+            let mut by_session = self.notices.lock().unwrap_or_else(PoisonError::into_inner);
+            by_session.retain(|id, _| sessions.iter().any(|session| session.id() == id));
+            by_session.entry(session.id().to_owned()).or_default().clone()
         };
         request.extensions_mut().insert(SessionId(session.id().to_owned()));
         self.dispatch(session.id(), notices, request, next).await
@@ -239,11 +239,11 @@ impl Gate {
         address: IpAddr,
         browser: String,
     ) -> Result<Option<String>, PageError> {
-        let turn = self.hashing.clone().lock_owned().await;
+        let hashing_guard = self.hashing.clone().lock_owned().await;
         let hash = self.logins.read()?.password;
         let checked = run_blocking(&*self.env.blocking, move || {
             // The turn ends with the computation, even if the browser has left.
-            let _turn = turn;
+            let _hashing_guard = hashing_guard;
             hash.matches(&password).map(|matches| matches.then_some(hash))
         });
         let Some(hash) = checked.await? else { return Ok(None) };

@@ -118,16 +118,16 @@ impl NewService {
     }
 
     /// The admin key that the cluster lists under the name which the service has, or will get.
-    pub(super) async fn listed_admin_key(&self, admin: &OperatorSession) -> Result<Option<Admin>, CliError> {
+    pub(super) async fn listed_admin_key(&self, session: &OperatorSession) -> Result<Option<Admin>, CliError> {
         let stored = self.existing()?.and_then(|service| service.admin().ok());
         let key = stored.map(|(seed, _)| Signer::from_seed(&seed).public());
-        let people = admin.operator.people().await?;
-        let (_, keyset) = admin.operator.keyset().await?;
+        let people = session.operator.people().await?;
+        let (_, keyset) = session.operator.keyset().await?;
         Ok(name_among(&people, key).and_then(|name| admin_key::listed(&keyset, &name).cloned()))
     }
 
     /// Decides what becomes of the admin key, and checks its secrets.
-    async fn plan_admin_key(&self, admin: &OperatorSession) -> Result<Plan, CliError> {
+    async fn plan_admin_key(&self, session: &OperatorSession) -> Result<Plan, CliError> {
         let grant = self.admin.as_ref();
         let service = self.existing()?;
         if let Some(grant) = grant {
@@ -144,7 +144,7 @@ impl NewService {
                 return Err(admin_key::same_as_password());
             }
         }
-        let Some(key) = self.listed_admin_key(admin).await? else { return Plan::first(&admin.home, grant) };
+        let Some(key) = self.listed_admin_key(session).await? else { return Plan::first(&session.home, grant) };
 
         if grant.is_none() && self.may_order.is_some() {
             return Err(CliError::invalid("the service has an admin key, so it cannot get a lesser role")
@@ -152,7 +152,7 @@ impl NewService {
         }
         self.check_for_admin()?;
         if self.is_household {
-            return Plan::replace(key, &admin.home, grant);
+            return Plan::replace(key, &session.home, grant);
         }
         if self.password.is_some() && household::is_household(&self.directory) {
             return Err(CliError::usage("the password of a household's page also protects its admin key")
@@ -161,7 +161,7 @@ impl NewService {
         if let Some((service, password)) = service.as_ref().zip(self.password.as_ref()) {
             admin_key::check_password(service, password)?;
         }
-        Plan::keep(&key, &admin.home, service.as_ref(), grant)
+        Plan::keep(&key, &session.home, service.as_ref(), grant)
     }
 
     /// Writes the directory, grants the role, and starts the systemd unit if that serves this directory.
@@ -224,10 +224,10 @@ impl NewService {
 
     /// Gives the service's key the operator's or the viewer's role. Without `may_order`, it keeps the role that the
     /// cluster lists, because a compromised service could change its own files.
-    async fn grant(&self, admin: &OperatorSession, key: PublicKey) -> Result<Person, CliError> {
-        let people = admin.operator.people().await?;
+    async fn grant(&self, session: &OperatorSession, key: PublicKey) -> Result<Person, CliError> {
+        let people = session.operator.people().await?;
         let present = people.iter().find(|person| person.key == key);
-        let had_role = !admin.operator.records(vec![Subject::Person(key)]).await?.is_empty();
+        let had_role = !session.operator.records(vec![Subject::Person(key)]).await?.is_empty();
         let was_removed = had_role && present.is_none();
         if was_removed && self.may_order.is_none() {
             return Err(CliError::invalid("the role of this service was removed")
@@ -236,9 +236,9 @@ impl NewService {
         let name = name_among(&people, Some(key)).unwrap_or_else(|| format!("{NAME}-{}", key.short()));
         let may_order = self.may_order.unwrap_or(present.is_some_and(|person| person.role == Some(Role::Operator)));
         let role = Some(if may_order { Role::Operator } else { Role::Viewer });
-        let expires = admin.env().clock.now().plus_secs(ROLE_SECS);
+        let expires = session.env().clock.now().plus_secs(ROLE_SECS);
         let person = Person { key, name, role, expires, more: Default::default() };
-        admin.operator.submit(vec![Payload::Person(person.clone())]).await?;
+        session.operator.submit(vec![Payload::Person(person.clone())]).await?;
         Ok(person)
     }
 }
@@ -255,8 +255,8 @@ fn name_among(people: &[Person], key: Option<PublicKey>) -> Option<String> {
 /// Enables and restarts the unit. Returns false if systemd does not run or lacks the unit.
 async fn start_unit() -> Result<bool, CliError> {
     let systemctl = async |verb: &str| {
-        let done = tokio::process::Command::new("systemctl").args([verb, UNIT]).stdin(Stdio::null()).output().await;
-        done.is_ok_and(|done| done.status.success())
+        let finished = tokio::process::Command::new("systemctl").args([verb, UNIT]).stdin(Stdio::null()).output().await;
+        finished.is_ok_and(|finished| finished.status.success())
     };
     if !Path::new("/run/systemd/system").is_dir() || !systemctl("cat").await {
         return Ok(false);

@@ -73,15 +73,15 @@ impl Listener {
     pub(super) async fn serve(mut self, application: Router, clock: &dyn Clock) {
         let tasks = Tasks::new();
         let mut slots = Slots::<CancellationToken>::new(CONNECTIONS_MAX);
-        let mut loaded = clock.monotonic();
+        let mut certificate_loaded_at = clock.monotonic();
         loop {
             let Ok((stream, peer)) = self.socket.accept().await else {
                 clock.sleep(ACCEPT_PAUSE).await;
                 continue;
             };
             let now = clock.monotonic();
-            if self.tls.is_some() && now >= loaded + RELOAD_INTERVAL {
-                loaded = now;
+            if self.tls.is_some() && now >= certificate_loaded_at + RELOAD_INTERVAL {
+                certificate_loaded_at = now;
                 match certificate::acceptor(&self.directory) {
                     Ok(tls) => self.tls = Some(tls),
                     Err(error) => tracing::warn!("the previous certificate stays in use: {error}"),

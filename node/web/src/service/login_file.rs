@@ -171,10 +171,10 @@ impl LoginFile {
     }
 
     async fn lock(&self, clock: &dyn Clock) -> Result<node_host::FileLock, CliError> {
-        let give_up = clock.monotonic() + LOCK_TIMEOUT;
+        let deadline = clock.monotonic() + LOCK_TIMEOUT;
         loop {
             match node_host::lock_file(&self.path.with_extension("lock")) {
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock && clock.monotonic() < give_up => {}
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock && clock.monotonic() < deadline => {}
                 locked => return locked.map_err(|error| CliError::file("lock", &self.path, &error)),
             }
             clock.sleep(LOCK_PAUSE).await;

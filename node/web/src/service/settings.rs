@@ -58,11 +58,12 @@ impl FromStr for PublicUrl {
         }
         let (host, port) = split_port(authority);
         let is_name = !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c));
-        let host = match host.strip_prefix('[').and_then(|it| it.strip_suffix(']')?.parse::<Ipv6Addr>().ok()) {
-            Some(address) => format!("[{address}]"),
-            None if is_name => host.to_owned(),
-            None => return Err(FORM.into()),
-        };
+        let host =
+            match host.strip_prefix('[').and_then(|bracketed| bracketed.strip_suffix(']')?.parse::<Ipv6Addr>().ok()) {
+                Some(address) => format!("[{address}]"),
+                None if is_name => host.to_owned(),
+                None => return Err(FORM.into()),
+            };
         let url = Self { is_https, host, port: port.unwrap_or(Self::default_port(is_https)) };
         if url.port == 0 || url.ip().is_some_and(|ip| ip.is_unspecified()) { Err(FORM.into()) } else { Ok(url) }
     }

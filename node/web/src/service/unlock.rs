@@ -164,10 +164,10 @@ impl Gate {
 
     /// Returns the pages with the admin key, or `None` if the passphrase is wrong.
     async fn decrypt(&self, file: EncryptedKeyFile, passphrase: Passphrase) -> Result<Option<Fleet>, PageError> {
-        let turn = self.hashing.clone().lock_owned().await;
+        let hashing_guard = self.hashing.clone().lock_owned().await;
         let opened = run_blocking(&*self.env.blocking, move || {
             // The turn ends with the computation, even if the browser has left.
-            let _turn = turn;
+            let _hashing_guard = hashing_guard;
             file.open_seed(KeyKind::Service, &passphrase)
         });
         match opened.await {
@@ -245,7 +245,7 @@ async fn unlock(
     Ok(([(header::SET_COOKIE, cookie)], response).into_response())
 }
 
-async fn lock(State(gate): State<Arc<Gate>>, Extension(SessionId(own)): Extension<SessionId>) -> Response {
-    gate.keys.retain(|session_id| session_id != own);
+async fn lock(State(gate): State<Arc<Gate>>, Extension(SessionId(own_id)): Extension<SessionId>) -> Response {
+    gate.keys.retain(|session_id| session_id != own_id);
     gate.redirect("/")
 }

@@ -123,8 +123,9 @@ impl UnlockedKeys {
         let locks_at = Instant::now() + unlocked_for();
         let site = Arc::new(site_of(&fleet));
         let session = Arc::new(Session::unlocked_until(locks_at));
-        let shared = session.clone();
-        let run = move |request: Request, next: Next| security::run_page(site.clone(), shared.clone(), request, next);
+        let layer_session = session.clone();
+        let run =
+            move |request: Request, next: Next| security::run_page(site.clone(), layer_session.clone(), request, next);
         let mut pages = fleet::router(fleet.clone());
         if let Some(files) = files {
             let file_pages = restore::reading_routes().with_state(Arc::new(files));

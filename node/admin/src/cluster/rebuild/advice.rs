@@ -48,11 +48,11 @@ pub fn findings(remains: &Remains, output: Output) {
 /// Prints what the operator must check or do after a rebuild.
 pub fn next_steps(remains: &Remains, known_keyset: u64, output: Output) {
     let note = |note: &str| output.note(&format!("Note: {}", text::safe(note)));
-    let number = remains.keyset.0;
-    if number < known_keyset {
+    let backup_keyset = remains.keyset.0;
+    if backup_keyset < known_keyset {
         note(&format!(
-            "The ledger backup has keyset {number}, but this machine knows keyset {known_keyset}. Run {} to check \
-             that no removed admin is back.",
+            "The ledger backup has keyset {backup_keyset}, but this machine knows keyset {known_keyset}. Run {} to \
+             check that no removed admin is back.",
             command!("nuthatch admin list")
         ));
     }

@@ -137,7 +137,9 @@ impl<'a> Plan<'a> {
             succeeded: &remains.succeeded,
             damaged: &remains.damaged,
             skipped: &remains.skipped,
-            not_compared: other_locations::unreachable(remains).map(|it| it.location.storage.name.as_str()).collect(),
+            not_compared: other_locations::unreachable(remains)
+                .map(|other| other.location.storage.name.as_str())
+                .collect(),
         }
     }
 }
@@ -153,17 +155,17 @@ struct Report<'a> {
 
 pub(super) async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let path = args.change.home.path()?;
-    let real = operator_env(&path).await?;
-    let done = rebuild(&real, &args, output).await;
-    real.close().await;
-    done
+    let real_env = operator_env(&path).await?;
+    let result = rebuild(&real_env, &args, output).await;
+    real_env.close().await;
+    result
 }
 
 /// Checks that the cluster is lost, and reads its remains from the storage. It then rehearses, previews or carries out
 /// the rebuild.
-async fn rebuild(real: &RealEnv, args: &Args, output: Output) -> Result<Exit, CliError> {
-    let env = real.env();
-    let home = Home::of(real.env());
+async fn rebuild(real_env: &RealEnv, args: &Args, output: Output) -> Result<Exit, CliError> {
+    let env = real_env.env();
+    let home = Home::of(real_env.env());
     let _guard = home.lock()?;
     let (storage, credential) = read_location(&args.location.endpoint, &args.location.options, "the storage").await?;
     if args.root_key.is_none() {
@@ -171,9 +173,9 @@ async fn rebuild(real: &RealEnv, args: &Args, output: Output) -> Result<Exit, Cl
         home.admin()?;
     }
     let passphrase = args.change.root.passphrase()?;
-    let copy = args.root_key.as_ref().map(|file| RootCopy::open(&home, file, &passphrase, &[])).transpose()?;
-    let (root, trust) = match &copy {
-        Some(copy) => (&copy.root, copy.trust.clone()),
+    let root_copy = args.root_key.as_ref().map(|file| RootCopy::open(&home, file, &passphrase, &[])).transpose()?;
+    let (root, trust) = match &root_copy {
+        Some(root_copy) => (&root_copy.root, root_copy.trust.clone()),
         None => (&home.open_root_key(&passphrase)?, home.admin()?.1.trust()?),
     };
 
@@ -191,26 +193,26 @@ async fn rebuild(real: &RealEnv, args: &Args, output: Output) -> Result<Exit, Cl
     }
 
     // The storage may know of addresses that this directory has not learned.
-    let mut unchecked = remains.addresses();
-    unchecked.retain(|entry| !trust.addresses.contains(entry));
-    check_lost(env, probe_seed, &Trust { addresses: unchecked, ..trust.clone() }).await?;
+    let mut unchecked_addresses = remains.addresses();
+    unchecked_addresses.retain(|entry| !trust.addresses.contains(entry));
+    check_lost(env, probe_seed, &Trust { addresses: unchecked_addresses, ..trust.clone() }).await?;
     refuse_stale(&remains, "--endpoint")?;
 
     let plan = Plan::of(&remains, trust.keyset_floor);
     let names: Vec<&str> = args.orchestrators.iter().map(|orchestrator| orchestrator.name.as_str()).collect();
     let would = [would(&remains, &names), would_move(&remains)].concat();
-    let explain = || {
+    let print_advice = || {
         findings(&remains, output);
         next_steps(&remains, trust.keyset_floor, output);
         advice::disks(&remains, output);
     };
     if !choose::decided(output, args.change.yes, &would, &plan) {
-        explain();
+        print_advice();
         return Ok(exit);
     }
 
     let home_path = args.change.home.path()?;
-    let rebuilt = carry_out(env, &home_path, &remains, &args.orchestrators, (root, copy.as_ref()), &trust).await?;
+    let rebuilt = carry_out(env, &home_path, &remains, &args.orchestrators, (root, root_copy.as_ref()), &trust).await?;
     let keyset = rebuilt.roster.record.version().keyset;
     let voters = rebuilt.roster.voters().len();
     output.result(Report { acted: true, plan, keyset, voters }, || {
@@ -223,31 +225,31 @@ async fn rebuild(real: &RealEnv, args: &Args, output: Output) -> Result<Exit, Cl
             human::counted(remains.snapshots() as u64, "snapshot"),
         )
     });
-    explain();
+    print_advice();
     Ok(exit)
 }
 
-/// Adopts the candidates, and imports the remains. With a `copy` of the root key, it also creates the operator's
-/// directory at `path`, whose disk `env` has.
+/// Adopts the candidates, and imports the remains. With `root_copy`, it also creates the operator's
+/// directory at `home_path`, whose disk `env` has.
 pub async fn carry_out(
     env: &Env,
-    path: &Path,
+    home_path: &Path,
     remains: &Remains,
     candidates: &[Candidate],
-    (root, copy): (&Signer, Option<&RootCopy>),
+    (root, root_copy): (&Signer, Option<&RootCopy>),
     trust: &Trust,
 ) -> Result<Rebuilt, CliError> {
     let home = Home::of(env);
-    if let Some(copy) = copy {
-        copy.create_home(env, path, &root::user())?;
+    if let Some(root_copy) = root_copy {
+        root_copy.create_home(env, home_path, &root::user())?;
     }
     let (admin_seed, _) = home.admin()?;
     let rebuilt = remains
         .rebuild(env, candidates, root, (*admin_seed, &home.admin_name()?), trust)
         .await
         .map_err(|failure| CliError::from(failure).hint("Run the same command again to resume."))?;
-    if let Some(copy) = copy {
-        home.put_root_key(&copy.encrypted)?;
+    if let Some(root_copy) = root_copy {
+        home.put_root_key(&root_copy.encrypted)?;
     }
     home.save_cluster(&remains.keyset.1.name, &rebuilt.trust)?;
     Ok(rebuilt)

@@ -220,19 +220,20 @@ fn nodes(status: &Status) -> Vec<Node<'_>> {
     let answers = &status.answers;
     // Each list of answers has the order of the roster.
     let answers = answers.inspections.iter().zip(&answers.supported_versions).zip(&answers.examinations);
-    let all = status.roster.nodes.iter().zip(answers);
-    all.map(|((node, status), ((inspection, supported), examination))| Node {
-        name: &node.name,
-        address: &node.address,
-        node: node.id().to_string(),
-        reachable: status.is_ok(),
-        error: status.as_ref().err().map(|failure| failure.message.as_str()),
-        levels: supported.as_ref().ok().map(|supported| [supported.levels.first, supported.levels.last]),
-        process: inspection.as_ref().ok().map(Process::of),
-        resources: examination.as_ref().ok().map(Resources::of),
-        replica: status.as_ref().ok().map(|status| Replica::of(node, status)),
-    })
-    .collect()
+    let nodes_with_answers = status.roster.nodes.iter().zip(answers);
+    nodes_with_answers
+        .map(|((node, status), ((inspection, supported), examination))| Node {
+            name: &node.name,
+            address: &node.address,
+            node: node.id().to_string(),
+            reachable: status.is_ok(),
+            error: status.as_ref().err().map(|failure| failure.message.as_str()),
+            levels: supported.as_ref().ok().map(|supported| [supported.levels.first, supported.levels.last]),
+            process: inspection.as_ref().ok().map(Process::of),
+            resources: examination.as_ref().ok().map(Resources::of),
+            replica: status.as_ref().ok().map(|status| Replica::of(node, status)),
+        })
+        .collect()
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -273,7 +274,11 @@ impl<'a> Resources<'a> {
     fn of(examination: &'a NodeDiagnostics) -> Self {
         Self {
             disk: examination.disk.as_ref().map(|disk| Disk { free: disk.free, total: disk.total }),
-            storages_unreachable: examination.unreachable.iter().map(|it| (&*it.storage, &*it.why)).collect(),
+            storages_unreachable: examination
+                .unreachable
+                .iter()
+                .map(|failure| (&*failure.storage, &*failure.why))
+                .collect(),
         }
     }
 }

@@ -162,9 +162,9 @@ async fn gather(session: &OperatorSession) -> Result<Status, CliError> {
     // Without a quorum, these calls would wait for one.
     if survey.issues.can_commit() {
         match session.operator.clients().await {
-            Ok(all) => {
-                session.operator.count_clients_once(&mut survey.roster, all.len()).await;
-                clients = Some(all);
+            Ok(listed_clients) => {
+                session.operator.count_clients_once(&mut survey.roster, listed_clients.len()).await;
+                clients = Some(listed_clients);
                 // Older orchestrators do not know this call.
                 pruning = session.operator.pruning().await.ok();
             }

@@ -31,7 +31,8 @@ pub(super) fn render(status: &Status, verbose: bool) -> String {
         orchestrators(&status.roster, verbose),
         details(status, verbose),
     ];
-    let sections: Vec<&str> = sections.iter().map(|it| it.trim_end()).filter(|it| !it.is_empty()).collect();
+    let sections: Vec<&str> =
+        sections.iter().map(|section| section.trim_end()).filter(|section| !section.is_empty()).collect();
     sections.join("\n\n")
 }
 
@@ -80,8 +81,8 @@ pub(super) fn issues(
     verbose: bool,
 ) -> String {
     let is_shown = |issue: &&ClusterIssue| verbose || !cluster_issues.is_consequence(issue);
-    let problems = cluster_issues.problems().filter(is_shown).map(|it| Issue::new("Problem: ", &it.problem()));
-    let warnings = cluster_issues.warnings().map(|it| Issue::new("Warning: ", &it.problem()));
+    let problems = cluster_issues.problems().filter(is_shown).map(|issue| Issue::new("Problem: ", &issue.problem()));
+    let warnings = cluster_issues.warnings().map(|issue| Issue::new("Warning: ", &issue.problem()));
     let of_cluster: Vec<Issue> = problems.chain(warnings).collect();
     let serious = || of_cluster.iter().chain(of_clients);
 
@@ -159,10 +160,10 @@ fn details(status: &Status, verbose: bool) -> String {
         lines.push(format!("The ledger was last backed up at {}, with {clients} and {snapshots}.", human::time(at)));
     }
     if verbose {
-        let version = status.answers.cluster_version().map_or_else(|| "unknown".into(), |it| it.to_string());
+        let version = status.answers.cluster_version().map_or_else(|| "unknown".into(), |version| version.to_string());
         lines.push(format!("Keyset {}, cluster version {version}.", status.roster.record.version().keyset));
         lines.extend(status.client_counts.as_ref().map(protection::summary));
     }
-    lines.extend(status.pruning.as_ref().map(|it| storage::pruning::status_text(it, &status.storages)));
+    lines.extend(status.pruning.as_ref().map(|pruning| storage::pruning::status_text(pruning, &status.storages)));
     lines.join("\n")
 }

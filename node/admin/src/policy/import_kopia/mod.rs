@@ -153,7 +153,11 @@ fn summary(report: &Report, args: &Args) -> String {
     let mut lines = vec![format!("Wrote {files} to {}. Review these differences:", text::safe_path(directory))];
     for findings in report.findings.chunk_by(|one, next| one.target == next.target) {
         lines.push(format!("\n{}", text::safe(&findings[0].target)));
-        lines.extend(findings.iter().map(|it| format!("  {}: {}", text::safe(&it.setting), text::safe(&it.message))));
+        lines.extend(
+            findings
+                .iter()
+                .map(|finding| format!("  {}: {}", text::safe(&finding.setting), text::safe(&finding.message))),
+        );
     }
     lines.push(format!("\nNext: {}", command!("nuthatch policy apply {} --dry-run", directory.display()).line()));
     if !args.as_tags && report.files.len() > 1 {

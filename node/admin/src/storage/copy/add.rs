@@ -188,15 +188,15 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
             Target::Bucket(Box::new((copy, options, keys)))
         }
     };
-    let new = NewCopy { name, storage, adopt, settings };
-    let (added, sheets_outdated) = OperatorSession::with(&home, async |session| {
-        Ok((new.add(session, &home_path, target, output).await?, super::sheets_outdated(session)))
+    let new_copy = NewCopy { name, storage, adopt, settings };
+    let (added, sheets_note) = OperatorSession::with(&home, async |session| {
+        Ok((new_copy.add(session, &home_path, target, output).await?, super::sheets_outdated(session)))
     })
     .await?;
     let Added { location, findings, summary, .. } = added;
-    let cache_warning = location.settings.has_write_cache().then(|| super::write_cache_warning(&new.name));
+    let cache_warning = location.settings.has_write_cache().then(|| super::write_cache_warning(&new_copy.name));
     let report = Report {
-        name: new.name.clone(),
+        name: new_copy.name.clone(),
         repository: location.storage.repository.to_string(),
         url: location.storage.url(),
         settings: SettingsJson::new(&location.settings),
@@ -204,8 +204,8 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
         checks: findings.iter().map(ProbeResultJson::new).collect(),
     };
     output.result_with_advice(report, || summary);
-    new.settings.warn(output);
-    output.note(sheets_outdated);
+    new_copy.settings.warn(output);
+    output.note(sheets_note);
     Ok(())
 }
 
@@ -237,25 +237,25 @@ impl NewCopy {
         output: Output,
     ) -> Result<Added, CliError> {
         // No bucket, key or directory is created for a copy that cannot be added.
-        let known = storages(session).await?;
-        let (storage, earlier) = self.choose(&known)?;
+        let all_storages = storages(session).await?;
+        let (storage, earlier) = self.choose(&all_storages)?;
         session.operator.require_copies().await?;
         let (mut copy, options, keys) = match target {
             Target::Bucket(bucket) => *bucket,
             #[cfg(target_os = "linux")]
             Target::Disk(disk) => {
-                let around = Surroundings { storage: &storage, known: &known, earlier, home };
-                return Box::pin(self.add_mounted(session, around, disk, None, output)).await;
+                let site = Surroundings { storage: &storage, known: &all_storages, earlier, home };
+                return Box::pin(self.add_mounted(session, site, disk, None, output)).await;
             }
             #[cfg(target_os = "linux")]
             Target::Remote(remote) => {
                 let old_service = earlier.as_ref().and_then(|earlier| DiskService::find(home, earlier));
                 let old_login = old_service.as_ref().and_then(DiskService::remote).and_then(SavedLogin::of);
-                let around = Surroundings { storage: &storage, known: &known, earlier, home };
+                let site = Surroundings { storage: &storage, known: &all_storages, earlier, home };
                 let added = async {
                     let (disk, mount) = Box::pin(remote.mount(home, old_service.as_ref(), output)).await?;
-                    disk.require_adoptable(around.earlier.as_ref())?;
-                    Box::pin(self.add_mounted(session, around, disk, mount, output)).await
+                    disk.require_adoptable(site.earlier.as_ref())?;
+                    Box::pin(self.add_mounted(session, site, disk, mount, output)).await
                 };
                 let added = added.await;
                 if added.is_err() {
@@ -264,7 +264,8 @@ impl NewCopy {
                 return added;
             }
         };
-        let mut others = known.iter().flat_map(Storage::locations).filter(|other| other.storage.name != self.name);
+        let mut others =
+            all_storages.iter().flat_map(Storage::locations).filter(|other| other.storage.name != self.name);
         if let Some(other) = others.find(|other| other.storage.is_at(&copy)) {
             return Err(CliError::invalid(format!("{:?} already uses this location", other.storage.name))
                 .hint("A copy needs another bucket, at best at another provider."));
@@ -285,9 +286,9 @@ impl NewCopy {
 
     /// Returns the storage to copy, and with `--adopt` the copy to update. Names are unique in the cluster, so that the
     /// other commands need no storage.
-    fn choose(&self, known: &[Storage]) -> Result<(Storage, Option<Location>), CliError> {
+    fn choose(&self, storages: &[Storage]) -> Result<(Storage, Option<Location>), CliError> {
         let name = &self.name;
-        match super::among(known, name) {
+        match super::among(storages, name) {
             Some((storage, location)) if location.slot == storage.primary().slot => {
                 return Err(CliError::invalid(format!("{name:?} is the name of a primary")).hint(format!(
                     "Choose another name for the copy. {} updates a primary.",
@@ -302,10 +303,10 @@ impl NewCopy {
             None if self.adopt => return Err(super::unknown(name).hint("To add a new copy, leave out --adopt.")),
             None => {}
         }
-        if self.storage.is_none() && known.len() > 1 {
+        if self.storage.is_none() && storages.len() > 1 {
             return Err(CliError::usage("there are several storages: choose the one to copy with --storage"));
         }
-        let storage = chosen(known, self.storage.as_deref())?;
+        let storage = chosen(storages, self.storage.as_deref())?;
         if storage.copies().len() >= limits::COPIES_MAX {
             return Err(CliError::invalid(format!("a storage can have at most {} copies", limits::COPIES_MAX))
                 .hint(format!("Remove one with {}.", command!("nuthatch storage copy remove"))));

@@ -41,12 +41,12 @@ impl NewCopy {
     pub(super) async fn add_mounted(
         &self,
         session: &OperatorSession,
-        around: Surroundings<'_>,
+        site: Surroundings<'_>,
         disk: Disk,
         mount: Option<Mount>,
         output: Output,
     ) -> Result<Added, CliError> {
-        let Surroundings { storage, known, earlier, home } = around;
+        let Surroundings { storage, known: all_storages, earlier, home } = site;
         disk.check_contents(storage, &self.name)?;
         // An existing copy has shown that it works, and must be able to renew its login while it is full.
         if remote_fs::is_remote(&disk.mount_point) && disk.is_empty() {
@@ -60,10 +60,10 @@ impl NewCopy {
         }
         let old_service = earlier.as_ref().and_then(|earlier| DiskService::find(home, earlier));
         // On a new server, no service has the copy's own port, so it can keep that.
-        let locations = known.iter().flat_map(Storage::locations).map(|location| location.storage);
+        let locations = all_storages.iter().flat_map(Storage::locations).map(|location| location.storage);
         let occupied = locations.filter(|location| old_service.is_some() || location.name != self.name);
-        let used: Vec<String> = occupied.map(|location| location.endpoint).collect();
-        let mut service = Box::pin(DiskService::prepare(session, home, &disk, &used, old_service)).await?;
+        let used_endpoints: Vec<String> = occupied.map(|location| location.endpoint).collect();
+        let mut service = Box::pin(DiskService::prepare(session, home, &disk, &used_endpoints, old_service)).await?;
         service.mount = mount;
 
         let added = async {
@@ -85,23 +85,26 @@ impl NewCopy {
             return Ok(added);
         }
 
-        let again = command!("nuthatch storage copy run {}", self.name);
+        let run_command = command!("nuthatch storage copy run {}", self.name);
         let verb = if self.adopt { "Updated" } else { "Added" };
-        output.status(&format!("{verb} the copy {:?}. If you interrupt this round, {again} resumes it.", self.name));
+        output.status(&format!(
+            "{verb} the copy {:?}. If you interrupt this round, {run_command} resumes it.",
+            self.name
+        ));
         let state = follow(session, &added.location, CopyRequest::default(), output).await;
         service.stop().await;
-        let state = state.map_err(|error| error.hint(format!("The copy was added. Run {again} to fill it.")))?;
-        let next = if disk.remote.is_some() {
+        let state = state.map_err(|error| error.hint(format!("The copy was added. Run {run_command} to fill it.")))?;
+        let next_step = if disk.remote.is_some() {
             format!(
-                "To update it, run {again}, or keep {} running.",
+                "To update it, run {run_command}, or keep {} running.",
                 command!("nuthatch node run --config {}", service.config().display()).as_written()
             )
         } else if added.location.settings.has_write_cache() {
-            format!("Leave it mounted until its write cache is empty. To update the copy, run {again}.")
+            format!("Leave it mounted until its write cache is empty. To update the copy, run {run_command}.")
         } else {
-            format!("You can unmount the disk. To update the copy, mount it and run {again}.")
+            format!("You can unmount the disk. To update the copy, mount it and run {run_command}.")
         };
-        added.summary = format!("{}\n{next}", round_text(&self.name, &state));
+        added.summary = format!("{}\n{next_step}", round_text(&self.name, &state));
         Ok(added)
     }
 }

@@ -52,7 +52,8 @@ impl Disk {
             return Err(CliError::invalid(format!("{shown} is not a directory with a name in UTF-8")));
         }
         // The mount point is the highest ancestor on the same device.
-        let mount_point = path.ancestors().take_while(|above| device(above) == device(&path)).last().unwrap_or(&path);
+        let mount_point =
+            path.ancestors().take_while(|ancestor| device(ancestor) == device(&path)).last().unwrap_or(&path);
         let is_mounted_disk = mount_point == path && path.parent().is_some();
         if !options.any_dir && !is_mounted_disk {
             return Err(CliError::invalid(format!("no disk is mounted at {shown}"))
@@ -105,26 +106,26 @@ impl Disk {
     pub(super) fn check_contents(&self, storage: &Storage, name: &str) -> Result<(), CliError> {
         let address = self.remote.as_ref().map(|remote| remote.address.to_string());
         let shown = address.clone().unwrap_or_else(|| self.directory.display().to_string());
-        let place = if address.is_some() { "directory" } else { "disk" };
+        let noun = if address.is_some() { "directory" } else { "disk" };
         let marker_bytes = text_file::read_bytes(&self.marker_file(), limits::MARKER_BYTES_MAX as u64).ok();
         let stored_repository = marker_bytes.and_then(|bytes| marker::decode(&bytes).ok());
         if stored_repository.is_some_and(|repository| repository != storage.repository) {
             return Err(CliError::invalid(format!("{shown} holds another repository")).hint(format!(
-                "Choose another {place}, or delete that directory if you no longer need those backups."
+                "Choose another {noun}, or delete that directory if you no longer need those backups."
             )));
         }
         // Each disk has a CA of its own, which shows whether it is a location already.
         let ca = read_ca_certificates(&Access::of(&self.directory).ca_file()).ok();
         let mut others = storage.locations().into_iter().filter(|location| location.storage.name != name);
-        let Some(same) = others.find(|location| Some(&location.storage.ca_certificates) == ca.as_ref()) else {
+        let Some(same_disk) = others.find(|location| Some(&location.storage.ca_certificates) == ca.as_ref()) else {
             return Ok(());
         };
-        let in_use = CliError::invalid(format!("{shown} is already in use as {:?}", same.storage.name));
+        let in_use = CliError::invalid(format!("{shown} is already in use as {:?}", same_disk.storage.name));
         if let Some(address) = address {
-            let adopt = remote::adopt_command(&same.storage.name, &address);
+            let adopt = remote::adopt_command(&same_disk.storage.name, &address);
             return Err(in_use.hint(format!("Choose another directory. If that copy has moved there, run {adopt}.")));
         }
-        let adopt = adopt_command(&same.storage.name, self.directory.parent().unwrap_or(&self.mount_point));
+        let adopt = adopt_command(&same_disk.storage.name, self.directory.parent().unwrap_or(&self.mount_point));
         Err(in_use
             .hint(format!("Mount another disk. If that copy has moved to this machine or mount point, run {adopt}.")))
     }

@@ -8,10 +8,10 @@ use protocol::record::{Location, Storage};
 
 use super::disk::is_mount_point;
 
-/// Fails unless `directory` is on the disk of this copy. `known` has all storages of the cluster.
+/// Fails unless `directory` is on the disk of this copy.
 ///
 /// A user who may not read the directory gets no verdict. The storage then checks its disk when it starts.
-pub(super) fn check(directory: &Path, copy: &Location, known: &[Storage]) -> Result<(), CliError> {
+pub(super) fn check(directory: &Path, copy: &Location, storages: &[Storage]) -> Result<(), CliError> {
     let name = &copy.storage.name;
     let mount_point = directory.parent().unwrap_or(directory);
     let shown = mount_point.display();
@@ -37,9 +37,9 @@ pub(super) fn check(directory: &Path, copy: &Location, known: &[Storage]) -> Res
         return Ok(());
     }
 
-    let mut locations = known.iter().flat_map(Storage::locations);
-    if let Some(found) = locations.find(|location| location.storage.ca_certificates == ca_certificates) {
-        let other = &found.storage.name;
+    let mut locations = storages.iter().flat_map(Storage::locations);
+    if let Some(actual) = locations.find(|location| location.storage.ca_certificates == ca_certificates) {
+        let other = &actual.storage.name;
         return Err(CliError::invalid(format!("the disk at {shown} is the copy {other:?}, not {name:?}"))
             .hint(format!("{mount_right_disk} To update this disk instead, run {}.", run_command(other))));
     }
@@ -57,7 +57,9 @@ pub(super) fn check_remote(directory: &Path, copy: &Location, address: &str) -> 
     let name = &copy.storage.name;
     let ca_file = Access::of(directory).ca_file();
     let is_emptied = matches!(ca_file.try_exists(), Ok(false));
-    if is_emptied || read_ca_certificates(&ca_file).is_ok_and(|found| found != copy.storage.ca_certificates) {
+    if is_emptied
+        || read_ca_certificates(&ca_file).is_ok_and(|certificates| certificates != copy.storage.ca_certificates)
+    {
         return Err(CliError::not_found(format!("{address} no longer holds the copy {name:?}")).hint(format!(
             "Bring its files back, for example from the provider's snapshots, or fill it again with {}.",
             remote::adopt_command(name, address)

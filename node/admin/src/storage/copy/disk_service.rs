@@ -81,26 +81,26 @@ impl DiskService {
     }
 
     /// Prepares a service for the disk. It reuses the `earlier` one if it can, so that the copy keeps its port.
-    /// `used` has the endpoints that a new service must avoid. The caller ends with `confirm` or `roll_back`.
+    /// `used_endpoints` has the endpoints that a new service must avoid. The caller ends with `confirm` or `roll_back`.
     pub async fn prepare(
         session: &OperatorSession,
         home: &Path,
         disk: &Disk,
-        used: &[String],
+        used_endpoints: &[String],
         earlier: Option<Self>,
     ) -> Result<Self, CliError> {
-        let Some(earlier) = earlier else { return Self::install(session, home, disk, used).await };
+        let Some(earlier) = earlier else { return Self::install(session, home, disk, used_endpoints).await };
         earlier.require_stopped().await?;
         if !earlier.suits(disk) {
-            let service = Self::install(session, home, disk, used).await?;
+            let service = Self::install(session, home, disk, used_endpoints).await?;
             return Ok(Self { predecessor: Predecessor::Other(Box::new(earlier)), ..service });
         }
         create_directory(disk)?;
         earlier.enable(disk).await?;
         // Without its disk id, the storage accepts another disk. `roll_back` restores the id.
-        let id = earlier.data_dir.join(DISK_ID);
-        match fs::rename(&id, earlier.data_dir.join(FORMER_DISK_ID)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(CliError::file("rename", &id, &error)),
+        let id_file = earlier.data_dir.join(DISK_ID);
+        match fs::rename(&id_file, earlier.data_dir.join(FORMER_DISK_ID)) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(CliError::file("rename", &id_file, &error)),
             _ => Ok(Self { predecessor: Predecessor::Itself, ..earlier }),
         }
     }
@@ -125,10 +125,10 @@ impl DiskService {
         if let Err(error) = self.require_stopped().await {
             output.note(&format!("Note: {error}"));
         }
-        let id = self.data_dir.join(DISK_ID);
-        let restored = fs::rename(self.data_dir.join(FORMER_DISK_ID), &id);
+        let id_file = self.data_dir.join(DISK_ID);
+        let restored = fs::rename(self.data_dir.join(FORMER_DISK_ID), &id_file);
         if let Some(error) = restored.err().filter(|error| error.kind() != io::ErrorKind::NotFound) {
-            output.note(&format!("Note: {} could not be restored: {error}", id.display()));
+            output.note(&format!("Note: {} could not be restored: {error}", id_file.display()));
         }
     }
 
@@ -163,16 +163,21 @@ impl DiskService {
     }
 
     /// Creates the disk's directory and writes the configuration.
-    async fn install(session: &OperatorSession, home: &Path, disk: &Disk, used: &[String]) -> Result<Self, CliError> {
+    async fn install(
+        session: &OperatorSession,
+        home: &Path,
+        disk: &Disk,
+        used_endpoints: &[String],
+    ) -> Result<Self, CliError> {
         let is_service = !disk.options.no_service && systemd::has_units(&["nuthatch-copy@.service"]).await;
         if is_service {
             systemd::check_mountable(&disk.directory)?;
         }
-        let configs = if is_service { Path::new(SYSTEM_CONFIGS) } else { home };
+        let config_dir = if is_service { Path::new(SYSTEM_CONFIGS) } else { home };
         let host = disk.options.address.clone().or_else(|| own_address(session));
         let host = host.ok_or_else(|| CliError::usage("this machine's address is unknown: give it with --address"))?;
-        let listen = choose_port(disk, &host, configs, used)?;
-        let config = config_path(configs, listen.port());
+        let listen = choose_port(disk, &host, config_dir, used_endpoints)?;
+        let config = config_path(config_dir, listen.port());
         let data_dir = if is_service {
             PathBuf::from(format!("/var/lib/nuthatch-copy-{}", listen.port()))
         } else {
@@ -316,8 +321,8 @@ impl DiskService {
     pub async fn uninstall(self, output: Output) {
         let login = self.role.remote.clone().zip(self.config.parent().map(Path::to_path_buf));
         self.remove_service(output).await;
-        if let Some((remote, configs)) = login {
-            remote::forget_login(&remote, &configs, output);
+        if let Some((remote, config_dir)) = login {
+            remote::forget_login(&remote, &config_dir, output);
         }
     }
 
@@ -361,8 +366,8 @@ fn endpoint(host: &str, port: u16) -> String {
 /// The address from which this machine reaches an orchestrator, or that orchestrator's name if it runs here.
 fn own_address(session: &OperatorSession) -> Option<String> {
     let trust = session.operator.trust();
-    let mut all = trust.addresses.iter().flat_map(|list| addresses::each(list));
-    all.find_map(|address| {
+    let mut orchestrator_addresses = trust.addresses.iter().flat_map(|list| addresses::each(list));
+    orchestrator_addresses.find_map(|address| {
         let peer = address.to_socket_addrs().ok()?.next()?;
         // Only an address of this machine can be bound.
         let runs_here = UdpSocket::bind((peer.ip(), 0)).is_ok();
@@ -377,23 +382,24 @@ fn own_address(session: &OperatorSession) -> Option<String> {
 }
 
 /// Chooses the address to listen on. An unplugged disk keeps its port, and an interrupted `add` gets its own again.
-fn choose_port(disk: &Disk, host: &str, configs: &Path, used: &[String]) -> Result<SocketAddr, CliError> {
+fn choose_port(disk: &Disk, host: &str, config_dir: &Path, used_endpoints: &[String]) -> Result<SocketAddr, CliError> {
     let ip = match host.parse::<IpAddr>() {
         Ok(ip) if ip.is_loopback() => ip,
         Ok(IpAddr::V4(_)) => Ipv4Addr::UNSPECIFIED.into(),
         _ => Ipv6Addr::UNSPECIFIED.into(),
     };
-    let usable = |port: u16| match DiskService::load(config_path(configs, port)) {
-        _ if used.contains(&endpoint(host, port)) => None,
+    let try_port = |port: u16| match DiskService::load(config_path(config_dir, port)) {
+        _ if used_endpoints.contains(&endpoint(host, port)) => None,
         Ok(existing) => {
-            let is_interrupted_add = existing.role.dir == disk.directory && !used.contains(&existing.endpoint());
+            let is_interrupted_add =
+                existing.role.dir == disk.directory && !used_endpoints.contains(&existing.endpoint());
             is_interrupted_add.then(|| (ip, port).into())
         }
         Err(_) => node_host::sockets::tcp_listener((ip, port).into()).and_then(|listener| listener.local_addr()).ok(),
     };
     let chosen = match disk.options.port {
-        Some(port) => usable(port),
-        None => PORTS.into_iter().find_map(usable),
+        Some(port) => try_port(port),
+        None => PORTS.into_iter().find_map(try_port),
     };
     chosen.ok_or_else(|| CliError::invalid("the TCP port for the disk is in use: choose another with --port"))
 }

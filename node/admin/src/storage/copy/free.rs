@@ -88,18 +88,19 @@ async fn free(session: &OperatorSession, args: &Args, output: Output) -> Result<
     let options = PruneOptions::default();
     let stops_at_damage = !args.irreversible;
     let measured = measure_safely(session, storage.repository, options, stops_at_damage, output).await?;
-    let needed = total(&measured, |usage| usage.stored);
+    let bytes_needed = total(&measured, |usage| usage.stored);
     let capacity = trash.as_ref().map(Trash::capacity).transpose()?.flatten();
 
     // A copy that cannot become complete keeps the snapshots that it has.
     let too_small = match capacity {
-        Some(capacity) if capacity < needed => Some(too_small_error(name, &disk, needed, capacity, &free_primary)),
+        Some(capacity) if capacity < bytes_needed => {
+            Some(too_small_error(name, &disk, bytes_needed, capacity, &free_primary))
+        }
         _ => None,
     };
     let may_waive_delay = too_small.is_none();
-    let mut report =
-        Report { acted: true, name: name.clone(), bytes_needed: needed, bytes_capacity: capacity, bytes_freed: 0 };
-    let would = describe_steps(name, trash.as_ref(), may_waive_delay, needed).await?;
+    let mut report = Report { acted: true, name: name.clone(), bytes_needed, bytes_capacity: capacity, bytes_freed: 0 };
+    let would = describe_steps(name, trash.as_ref(), may_waive_delay, bytes_needed).await?;
     if !choose::decided(output, args.yes, &would, &report) {
         if let Some(error) = &too_small {
             output.note(&format!("Warning: This will not be enough, because {error}"));
@@ -218,16 +219,16 @@ impl Freeing<'_> {
             let after = self.state().await?;
             let is_full = after.answer.is_some_and(|error| is_copy_full(&self.copy.storage.name, &error));
             // A full copy fails its round, but its sweep may still have made space for the next one.
-            let complete = if is_full { round.ok() } else { Some(round?) };
+            let complete_state = if is_full { round.ok() } else { Some(round?) };
 
             let new_sweep = after.sweep.filter(|sweep| Some(sweep) != previous_sweep.as_ref());
-            let deleted = new_sweep.map_or(0, |sweep| sweep.bytes);
+            let bytes_deleted = new_sweep.map_or(0, |sweep| sweep.bytes);
             self.freed += match self.trash {
                 Some(trash) => trash.empty().await?,
-                None => deleted,
+                None => bytes_deleted,
             };
-            if complete.is_some() || deleted == 0 {
-                return Ok(complete);
+            if complete_state.is_some() || bytes_deleted == 0 {
+                return Ok(complete_state);
             }
         }
         Ok(None)

@@ -157,8 +157,8 @@ pub async fn run(args: Args, output: Output) -> Result<(), CliError> {
         let storages = session.operator.copies().await?;
         let now = session.env().clock.now();
         let sheet = if args.sheet { Some(Sheet::of(session).await?.text()) } else { None };
-        let done = save_or_confirm(session, args.page.as_deref(), args.confirm.as_deref()).await?;
-        let sheet_output = sheet.clone().or(done);
+        let sheet_result = save_or_confirm(session, args.page.as_deref(), args.confirm.as_deref()).await?;
+        let sheet_output = sheet.clone().or(sheet_result);
         let sheet_missing = Sheet::is_missing(session).await?;
         let mut report = Report { primaries: Vec::new(), copies: Vec::new(), sheet, sheet_missing };
         let mut sections = Vec::new();

@@ -66,11 +66,11 @@ impl LocalDisk {
             return Ok(disk);
         }
 
-        let known = node_session::storage::storages(session).await?;
+        let storages = node_session::storage::storages(session).await?;
         // The advice for a copy does not apply to a disk that was promoted.
-        let is_primary = known.iter().any(|storage| storage.primary().storage.name == location.storage.name);
+        let is_primary = storages.iter().any(|storage| storage.primary().storage.name == location.storage.name);
         if !is_primary {
-            disk_identity::check(service.directory(), location, &known)?;
+            disk_identity::check(service.directory(), location, &storages)?;
         }
         // The user may have mounted it with other options since the last round.
         let has_write_cache =
@@ -114,18 +114,18 @@ impl LocalDisk {
         }
         service.start(session).await?;
         let outage = Box::pin(await_outage(session, service.remote().cloned(), name));
-        let ended = tokio::select! {
-            done = work => Ok(done),
+        let result_or_outage = tokio::select! {
+            result = work => Ok(result),
             cause = outage => Err(cause),
         };
-        if ended.is_err() {
+        if result_or_outage.is_err() {
             // The storage cannot exit while the mount keeps its calls waiting.
             service.mount = None;
         }
         service.stop().await;
-        match ended? {
+        match result_or_outage? {
             Err(error) if error.code == ErrorCode::Retry => Err(Box::pin(self.explain(error)).await),
-            done => done,
+            result => result,
         }
     }
 

@@ -91,7 +91,7 @@ async fn promote(session: &OperatorSession, args: &Args, output: Output) -> Resu
         check(&storage, &copy, runs_round || state.round.is_some())?;
     }
 
-    let old = &primary.storage.name;
+    let old_primary = &primary.storage.name;
     let mut not_copied = not_copied(session, &storage, &state).await?;
     let mut unerased = Vec::new();
     if !runs_round {
@@ -101,7 +101,7 @@ async fn promote(session: &OperatorSession, args: &Args, output: Output) -> Resu
             unerased.push(rewrite.original);
         }
     }
-    let mut would = describe_steps(&not_copied, runs_round, &url, old);
+    let mut would = describe_steps(&not_copied, runs_round, &url, old_primary);
     if !unerased.is_empty() {
         let originals = human::counted(unerased.len() as u64, "snapshot");
         would.push(format!(
@@ -113,7 +113,7 @@ async fn promote(session: &OperatorSession, args: &Args, output: Output) -> Resu
         acted: true,
         name: name.clone(),
         url: url.clone(),
-        old_primary: old.clone(),
+        old_primary: old_primary.clone(),
         not_copied,
         unerased: unerased.iter().map(|snapshot| snapshot.id.to_string()).collect(),
     };
@@ -128,13 +128,16 @@ async fn promote(session: &OperatorSession, args: &Args, output: Output) -> Resu
     session.operator.promote_copy(storage.repository, copy.slot).await?;
 
     output.result_with_advice(&report, || {
-        let remove = command!("nuthatch storage copy remove {} --yes", old).line();
+        let remove = command!("nuthatch storage copy remove {} --yes", old_primary).line();
         let next = if runs_round {
-            format!("{} && {remove}", command!("nuthatch storage copy run {}", old).line())
+            format!("{} && {remove}", command!("nuthatch storage copy run {}", old_primary).line())
         } else {
             remove
         };
-        format!("{name:?} is now the primary, at {url}, and {old:?} is a copy.\nTo stop using {old:?}: {next}")
+        format!(
+            "{name:?} is now the primary, at {url}, and {old_primary:?} is a copy.\n\
+             To stop using {old_primary:?}: {next}"
+        )
     });
     if !report.not_copied.is_empty() {
         output.note(&missing_snapshots_warning(&report.not_copied, &storage, &copy));
@@ -237,13 +240,13 @@ async fn not_copied(
     state: &LocationState,
 ) -> Result<Vec<NotCopied>, CliError> {
     let holdings = Holdings::of(state);
-    let mut found = Vec::new();
+    let mut uncopied = Vec::new();
     for client in session.operator.clients().await? {
         let snapshots = session.operator.snapshots(client.enrollment.client).await?;
         for snapshot in snapshots.iter().filter(|snapshot| snapshot.repository == storage.repository) {
             let restorable = holdings.restorable(snapshot, snapshot.at);
             if restorable != Restorable::Yes {
-                found.push(NotCopied {
+                uncopied.push(NotCopied {
                     client: client.enrollment.name.clone(),
                     snapshot: snapshot.id.to_string(),
                     at_ms: snapshot.taken_at().0,
@@ -252,7 +255,7 @@ async fn not_copied(
             }
         }
     }
-    Ok(found)
+    Ok(uncopied)
 }
 
 /// The rewritten snapshots in this storage of which the copy with this state has only the originals.
@@ -261,18 +264,23 @@ async fn uncopied_rewrites(
     storage: &Storage,
     state: &LocationState,
 ) -> Result<Vec<UncopiedRewrite>, CliError> {
-    let mut found = Vec::new();
+    let mut rewrites = Vec::new();
     for client in session.operator.clients().await? {
         let review = session.operator.review_snapshots(client.enrollment.client, None).await?;
-        found.extend(UncopiedRewrite::find(&review, storage.repository, state));
+        rewrites.extend(UncopiedRewrite::find(&review, storage.repository, state));
     }
-    Ok(found)
+    Ok(rewrites)
 }
 
 fn describe(snapshots: &[NotCopied]) -> String {
-    let name = |it: &NotCopied| {
-        let remark = if it.incomplete { " (incomplete in the copy)" } else { "" };
-        format!("{:.8} of {:?} from {}{remark}", it.snapshot, it.client, human::time(UnixMillis(it.at_ms)))
+    let name = |snapshot: &NotCopied| {
+        let remark = if snapshot.incomplete { " (incomplete in the copy)" } else { "" };
+        format!(
+            "{:.8} of {:?} from {}{remark}",
+            snapshot.snapshot,
+            snapshot.client,
+            human::time(UnixMillis(snapshot.at_ms))
+        )
     };
     let mut named: Vec<String> = snapshots.iter().take(NAMED_MAX).map(name).collect();
     if snapshots.len() > NAMED_MAX {

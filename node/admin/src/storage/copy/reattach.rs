@@ -35,15 +35,15 @@ pub struct NewServer<'a> {
     pub is_service: bool,
 }
 
-/// Adopts each disk that is mounted, or is at `given`, and names the command for the others. Returns whether all
-/// mounted disks work. A failure does not stop the others, because backups do not depend on them.
+/// Adopts each disk that is mounted, or is at `given_mount_point`, and names the command for the others. Returns
+/// whether all mounted disks work. A failure does not stop the others, because backups do not depend on them.
 pub async fn reattach(
     session: &OperatorSession,
     server: &NewServer<'_>,
-    given: Option<&Path>,
+    given_mount_point: Option<&Path>,
     output: Output,
 ) -> Result<bool, CliError> {
-    let mut candidates = Vec::from_iter(given.map(Path::to_path_buf));
+    let mut candidates = Vec::from_iter(given_mount_point.map(Path::to_path_buf));
     let table = text_file::read_bytes(Path::new(MOUNT_TABLE), MOUNT_TABLE_BYTES_MAX);
     candidates.extend(table.iter().flat_map(|table| mounted_devices(&String::from_utf8_lossy(table))));
 
@@ -91,7 +91,7 @@ async fn adopt(
 /// Whether the disk at `mount_point` is this copy. Each disk has a CA of its own, which the storage's record lists.
 fn holds(mount_point: &Path, copy: &Location) -> bool {
     let ca_file = Access::of(&mount_point.join(SUBDIRECTORY)).ca_file();
-    read_ca_certificates(&ca_file).is_ok_and(|found| found == copy.storage.ca_certificates)
+    read_ca_certificates(&ca_file).is_ok_and(|certificates| certificates == copy.storage.ca_certificates)
 }
 
 /// The mount points of local devices. Network file systems are left out, because a dead one would block.

@@ -59,7 +59,7 @@ impl NewRemote {
             (Path::new(SYSTEM_CONFIGS).join("remotes"), PathBuf::from(SYSTEM_MOUNTS))
         };
         // The same address can mean another account in another configuration, whose login would replace this one.
-        let is_taken = |configs: &Path| is_login_used(&logins.join(address.login_name()), configs);
+        let is_taken = |config_dir: &Path| is_login_used(&logins.join(address.login_name()), config_dir);
         if address.is_rclone() && earlier.is_none() && logins.parent().is_some_and(is_taken) {
             return Err(CliError::invalid(format!("another copy already uses {address}"))
                 .hint("If this is another account, give it another name in rclone's configuration."));
@@ -88,9 +88,9 @@ pub(super) async fn resume(service: Option<&DiskService>, login: Option<SavedLog
     }
 }
 
-/// Deletes the login of a removed copy, unless another configuration in `configs` uses it.
-pub(super) fn forget_login(remote: &Remote, configs: &Path, output: Output) {
-    if is_login_used(&remote.login_dir, configs) {
+/// Deletes the login of a removed copy, unless another configuration in `config_dir` uses it.
+pub(super) fn forget_login(remote: &Remote, config_dir: &Path, output: Output) {
+    if is_login_used(&remote.login_dir, config_dir) {
         return;
     }
     if let Err(error) = fs::remove_dir_all(&remote.login_dir) {
@@ -98,11 +98,13 @@ pub(super) fn forget_login(remote: &Remote, configs: &Path, output: Output) {
     }
 }
 
-/// Whether a configuration in `configs` names this login. If they cannot be listed, it is assumed to be in use.
-fn is_login_used(login_dir: &Path, configs: &Path) -> bool {
-    let Ok(entries) = fs::read_dir(configs) else { return true };
-    let files =
-        entries.flatten().map(|entry| entry.path()).filter(|file| file.extension().is_some_and(|it| it == "toml"));
+/// Whether a configuration in `config_dir` names this login. If they cannot be listed, it is assumed to be in use.
+fn is_login_used(login_dir: &Path, config_dir: &Path) -> bool {
+    let Ok(entries) = fs::read_dir(config_dir) else { return true };
+    let files = entries
+        .flatten()
+        .map(|entry| entry.path())
+        .filter(|file| file.extension().is_some_and(|extension| extension == "toml"));
     let mut remotes = files.filter_map(|file| Settings::load(&file).ok()?.storage?.remote);
     remotes.any(|remote| remote.login_dir == login_dir)
 }

@@ -167,9 +167,9 @@ async fn free(session: &OperatorSession, args: &Args, output: Output) -> Result<
     Ok(if report.ok { Exit::Success } else { Exit::Failed })
 }
 
-fn choose(known: &[Storage], name: Option<&str>) -> Result<Storage, CliError> {
-    storage::chosen(known, name).map_err(|error| match name {
-        Some(name) if copy::among(known, name).is_some() => {
+fn choose(storages: &[Storage], name: Option<&str>) -> Result<Storage, CliError> {
+    storage::chosen(storages, name).map_err(|error| match name {
+        Some(name) if copy::among(storages, name).is_some() => {
             error.hint(format!("For a copy, run {}.", command!("nuthatch storage copy free {}", name)))
         }
         _ => error,
@@ -254,12 +254,12 @@ async fn prune_fully(
     let mut freed = 0;
     for _ in 0..RUNS_MAX {
         let after = prune::run_once(session, state.repository, options, output).await?;
-        let done = prune::work_between(state, &after);
+        let work = prune::work_between(state, &after);
         *state = after;
-        freed += done.bytes_freed();
+        freed += work.bytes_freed();
 
         match trash {
-            Some(trash) if done.objects > 0 => trash.empty().await?,
+            Some(trash) if work.objects > 0 => trash.empty().await?,
             // Another run helps only if emptying the trash gives it more space to repack into.
             _ => {
                 prune::check_finished(state, freed)?;

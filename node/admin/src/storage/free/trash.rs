@@ -73,9 +73,9 @@ impl Trash {
     pub async fn contents(&self) -> Result<Contents, CliError> {
         let mut contents = Contents::default();
         let preview = self.run_empty_trash(&[]).await?;
-        for share in preview["locations"].as_array().into_iter().flatten() {
-            let location = share["location"].as_str().unwrap_or_default();
-            let bytes = share["bytes"].as_u64().unwrap_or(0);
+        for entry in preview["locations"].as_array().into_iter().flatten() {
+            let location = entry["location"].as_str().unwrap_or_default();
+            let bytes = entry["bytes"].as_u64().unwrap_or(0);
             if location == self.location {
                 contents.own = bytes;
             } else {

@@ -36,18 +36,18 @@ pub async fn find(
     let clients = session.operator.clients().await?;
     let clients: BTreeMap<ClientId, _> = clients.iter().map(|client| (client.enrollment.client, client)).collect();
 
-    let mut found = Vec::new();
+    let mut backups = Vec::new();
     for usage in usages {
         let status = clients.get(&usage.client).copied();
         let partial = partial_snapshots.iter().find(|partial| partial.client == usage.client);
         let backup = Unfinished::new(usage.name, status, partial);
         if backup.running || partial.is_some() {
-            found.push(backup);
+            backups.push(backup);
         }
     }
-    found.sort_by_key(|backup| std::cmp::Reverse(backup.size()));
-    found.truncate(NAMED_MAX);
-    Ok(found)
+    backups.sort_by_key(|backup| std::cmp::Reverse(backup.size()));
+    backups.truncate(NAMED_MAX);
+    Ok(backups)
 }
 
 impl Unfinished {

@@ -177,8 +177,8 @@ async fn add(fleet: &Arc<Fleet>, page: &Page, form: &TargetForm) -> Result<Notic
     }
 
     let (sender, receiver) = oneshot::channel();
-    let shared = fleet.clone();
-    fleet.tasks.spawn(async move { _ = sender.send(Box::pin(save_if_reachable(&shared, &target)).await) });
+    let task_fleet = fleet.clone();
+    fleet.tasks.spawn(async move { _ = sender.send(Box::pin(save_if_reachable(&task_fleet, &target)).await) });
     let notes = receiver.await.map_err(|_| CliError::internal("the task that adds the target has ended"))??;
     let text =
         shown(&format!("Added the alert target {name}: {destination}. Check that the test message has arrived."));
@@ -203,7 +203,8 @@ async fn save_if_reachable(fleet: &Fleet, target: &Target) -> Result<Vec<Prose>,
 /// target yet, the test is repeated once after a delay.
 async fn test_new(fleet: &Fleet, name: &str) -> Result<Vec<Prose>, PageError> {
     let mut tested = Tested::send(&fleet.session, name).await?;
-    if tested.results.iter().any(|(_, sent)| sent.as_ref().is_err_and(|failure| failure.code == Code::NotFound)) {
+    if tested.results.iter().any(|(_, delivery)| delivery.as_ref().is_err_and(|failure| failure.code == Code::NotFound))
+    {
         fleet.session.env().clock.sleep(GOSSIP_PAUSE).await;
         tested = Tested::send(&fleet.session, name).await?;
     }
@@ -213,7 +214,8 @@ async fn test_new(fleet: &Fleet, name: &str) -> Result<Vec<Prose>, PageError> {
 
 /// The warnings after a test. Fails if no orchestrator has delivered its message.
 fn notes(tested: &Tested) -> Result<Vec<Prose>, PageError> {
-    let failures = tested.results.iter().filter_map(|(node, sent)| Some((&node.name, &sent.as_ref().err()?.message)));
+    let failures =
+        tested.results.iter().filter_map(|(node, delivery)| Some((&node.name, &delivery.as_ref().err()?.message)));
     let failures: Vec<_> = failures.collect();
     let have_all_failed = failures.len() == tested.results.len();
     if have_all_failed && let Some((_, why)) = failures.first() {

@@ -89,12 +89,12 @@ impl Fleet {
         if let Some(fresh) = self.health.younger_than(REUSE_FOR) {
             return Some(fresh);
         }
-        if let Ok(turn) = self.health.checking.clone().try_lock_owned() {
+        if let Ok(check_guard) = self.health.checking.clone().try_lock_owned() {
             let fleet = self.clone();
             self.tasks.spawn(async move {
                 let health = ClusterHealth::check(&fleet).await;
                 fleet.health.latest.send_replace(Some((Instant::now(), Arc::new(health))));
-                drop(turn);
+                drop(check_guard);
             });
         }
         let _ = timeout(WAIT_MAX, results.changed()).await;

@@ -1,6 +1,6 @@
 //! The pages about the cluster itself: its health, its orchestrators, the alerts and the audit log.
 //!
-//! `health` caches the result of the health checks for all pages, and `alert_targets` has the forms of the Alerts page.
+//! `health` caches the health checks for all pages, and `alert_targets` has the forms of the Alerts page.
 
 pub(super) mod alert_targets;
 pub(super) mod health;
@@ -104,8 +104,8 @@ pub(super) async fn orchestrators(State(fleet): Shared, page: Page) -> Result<Re
     let voters = roster.voters();
     let mut nodes = Vec::new();
     for (node, status) in &roster.nodes {
-        let votes = voters.contains(&node.id());
-        let tone = match (status, votes) {
+        let is_voter = voters.contains(&node.id());
+        let tone = match (status, is_voter) {
             (Err(_), _) => "critical",
             (Ok(status), true) if status.leader.is_some() => "good",
             (Ok(_), _) => "warning",
@@ -114,12 +114,12 @@ pub(super) async fn orchestrators(State(fleet): Shared, page: Page) -> Result<Re
             |_| ["–".into(), "–".into()],
             |status| [status.clients_connected, status.applied].map(human::count),
         );
-        let badge = Badge::new(tone, orchestrator::state(node, status, votes));
+        let badge = Badge::new(tone, orchestrator::state(node, status, is_voter));
         nodes.push(NodeRow { name: shown(&node.name), address: shown(&node.address), badge, clients, applied });
     }
     // One machine can be connected to two orchestrators, so their counts cannot be added.
     let machines = read_within(CONNECTION_TIMEOUT, Box::pin(fleet.session.operator.clients_anywhere())).await;
-    let connected = machines.map(|all| all.iter().filter(|client| client.connected).count() as u64);
+    let connected = machines.map(|all_clients| all_clients.iter().filter(|client| client.connected).count() as u64);
     render(&OrchestratorsPage {
         issues: issues(cluster_issues),
         has_quorum: cluster_issues.can_commit(),
@@ -181,13 +181,13 @@ struct AlertRow {
 /// not look like good news.
 async fn current_issues(fleet: &Arc<Fleet>) -> Result<Vec<Issue>, PageError> {
     let clients = read(fleet.session.operator.clients()).await?;
-    let mut found = fleet.health().await.map(|cluster| issues(&cluster.cluster_issues)).unwrap_or_default();
-    let count = clients.iter().filter(|client| Machine::new(client).verdict.needs_attention()).count() as u64;
-    if count > 0 {
-        let text = format!("The fleet page shows {} with a health issue.", human::counted(count, "machine"));
-        found.push(Issue::new(Severity::Warning, &text, ""));
+    let mut current = fleet.health().await.map(|cluster| issues(&cluster.cluster_issues)).unwrap_or_default();
+    let unhealthy = clients.iter().filter(|client| Machine::new(client).verdict.needs_attention()).count() as u64;
+    if unhealthy > 0 {
+        let text = format!("The fleet page shows {} with a health issue.", human::counted(unhealthy, "machine"));
+        current.push(Issue::new(Severity::Warning, &text, ""));
     }
-    Ok(found)
+    Ok(current)
 }
 
 pub(super) async fn alerts(

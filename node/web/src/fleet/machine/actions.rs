@@ -97,10 +97,10 @@ impl Action {
 }
 
 /// The name that selects this client in a command, or its id if the name is ambiguous.
-pub(crate) fn command_name(all: &[ClientStatus], client: &ClientStatus) -> String {
+pub(crate) fn command_name(all_clients: &[ClientStatus], client: &ClientStatus) -> String {
     let enrollment = &client.enrollment;
-    match clients::among(all, &enrollment.name) {
-        Ok(meant) if meant.enrollment.client == enrollment.client => enrollment.name.clone(),
+    match clients::among(all_clients, &enrollment.name) {
+        Ok(resolved) if resolved.enrollment.client == enrollment.client => enrollment.name.clone(),
         _ => enrollment.client.to_string(),
     }
 }
@@ -108,12 +108,12 @@ pub(crate) fn command_name(all: &[ClientStatus], client: &ClientStatus) -> Strin
 pub(crate) async fn act(
     State(fleet): Shared,
     page: Page,
-    Path(wanted): Path<String>,
+    Path(name_or_id): Path<String>,
     Form(form): Form<ActionForm>,
 ) -> Result<Response, PageError> {
-    let all = read(fleet.session.operator.clients()).await?;
-    let client = clients::among(&all, &wanted)?;
-    let mut command = form.action.command(&page, &command_name(&all, client), form.tag.trim());
+    let all_clients = read(fleet.session.operator.clients()).await?;
+    let client = clients::among(&all_clients, &name_or_id)?;
+    let mut command = form.action.command(&page, &command_name(&all_clients, client), form.tag.trim());
     let tomorrow = fleet.now().plus_secs(ONE_DAY.as_secs());
     let text = match form.action {
         Action::Backup => order(&fleet, client, Task::BackUp, "to back up").await,
@@ -216,8 +216,8 @@ async fn tag(
         let inputs = vec![("action".into(), action.into()), ("tag".into(), tag)];
         return render(&Preview::of_tag(page, &client.enrollment, inputs, outcome, command));
     }
-    let done = if adds { "Added" } else { "Removed" };
-    let text = shown(&format!("{done} the tag {tag}, in policy revision {}.", outcome.number));
+    let verb = if adds { "Added" } else { "Removed" };
+    let text = shown(&format!("{verb} the tag {tag}, in policy revision {}.", outcome.number));
     Ok(saved(&page, &format!("/fleet/{}", client.enrollment.client), text, &outcome, command))
 }
 

@@ -30,16 +30,16 @@ pub(crate) struct Chosen {
 }
 
 impl Chosen {
-    pub(crate) async fn find(fleet: &Fleet, wanted: &str) -> Result<Self, PageError> {
-        Self::among(&read(fleet.session.operator.clients()).await?, wanted)
+    pub(crate) async fn find(fleet: &Fleet, name_or_id: &str) -> Result<Self, PageError> {
+        Self::among(&read(fleet.session.operator.clients()).await?, name_or_id)
     }
 
-    /// Selects the machine that `wanted` names from a list of all clients.
-    pub(crate) fn among(all: &[ClientStatus], wanted: &str) -> Result<Self, PageError> {
-        let client = clients::among(all, wanted)?;
+    /// Selects the machine that `name_or_id` names from a list of all clients.
+    pub(crate) fn among(all_clients: &[ClientStatus], name_or_id: &str) -> Result<Self, PageError> {
+        let client = clients::among(all_clients, name_or_id)?;
         let enrollment = &client.enrollment;
-        let word = command_name(all, client);
-        Ok(Self { id: enrollment.client, name: shown(&enrollment.name), word, client: client.clone() })
+        let command_arg = command_name(all_clients, client);
+        Ok(Self { id: enrollment.client, name: shown(&enrollment.name), word: command_arg, client: client.clone() })
     }
 
     /// Whether a household's service runs on this machine, which the agent beside it tells by its newest snapshot.
@@ -49,8 +49,10 @@ impl Chosen {
         }
         let agent = LocalLink::new(node_host::local::dialer());
         let request = Request::Files(FileRequest::KnownSnapshots);
-        let known = read(agent.call::<KnownSnapshots>(&request)).await;
-        known.is_ok_and(|known| known.list.records.last().is_some_and(|newest| newest.client == self.id))
+        let agent_snapshots = read(agent.call::<KnownSnapshots>(&request)).await;
+        agent_snapshots.is_ok_and(|agent_snapshots| {
+            agent_snapshots.list.records.last().is_some_and(|newest| newest.client == self.id)
+        })
     }
 
     /// Whether the machine has accepted its domain's recovery key, so that the fifteen words can replace it.
@@ -59,9 +61,9 @@ impl Chosen {
         has_accepted && self.client.health().as_ref().is_some_and(control::escrow::has_recovery_key)
     }
 
-    /// The path of the machine's page with `below` appended, without the site's prefix.
-    pub(crate) fn path(&self, below: &str) -> String {
-        format!("/fleet/{}{below}", self.id)
+    /// The path of the machine's page with `suffix` appended, without the site's prefix.
+    pub(crate) fn path(&self, suffix: &str) -> String {
+        format!("/fleet/{}{suffix}", self.id)
     }
 
     /// The path of the full editor for its policy, after the prefix.

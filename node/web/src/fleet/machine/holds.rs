@@ -30,7 +30,7 @@ const REVIEW_TIMEOUT: Duration = Duration::from_secs(60);
 struct ReleasePage {
     page: Page,
     machine: Chosen,
-    /// As in `ReleaseForm`.
+    /// As in `HoldReleaseForm`.
     snapshot: Option<String>,
     warning: Option<Prose>,
     /// The number of holds in words, and the lease through which they are released.
@@ -89,10 +89,10 @@ async fn review(
 pub(crate) async fn preview_release(
     State(fleet): Shared,
     page: Page,
-    Path(wanted): Path<String>,
+    Path(name_or_id): Path<String>,
     Query(form): Query<ReleaseForm>,
 ) -> Result<Response, PageError> {
-    let machine = Chosen::find(&fleet, &wanted).await?;
+    let machine = Chosen::find(&fleet, &name_or_id).await?;
     let snapshot = form.snapshot.as_deref();
     let preview = review(&fleet, &page, &machine, snapshot).await?;
     render(&ReleasePage::new(page, machine, snapshot, &preview))
@@ -102,10 +102,10 @@ pub(crate) async fn preview_release(
 pub(crate) async fn release(
     State(fleet): Shared,
     page: Page,
-    Path(wanted): Path<String>,
+    Path(name_or_id): Path<String>,
     Form(form): Form<ReleaseForm>,
 ) -> Result<Response, PageError> {
-    let machine = Chosen::find(&fleet, &wanted).await?;
+    let machine = Chosen::find(&fleet, &name_or_id).await?;
     let snapshot = form.snapshot.as_deref();
     let preview = review(&fleet, &page, &machine, snapshot).await?;
     // A later backup may have begun a hold that the admin has not seen.

@@ -1,7 +1,7 @@
 //! The page of one machine: its health issues, its running backup, its jobs, its history and its orders.
 //!
-//! `actions` handles its buttons, and `runs` draws its history. `snapshots`, `holds`, `order_restore` and `recovery` are
-//! the pages below it, which find their machine with `chosen`. `standing` has the facts that the overview shows too.
+//! `actions` handles its buttons, and `runs` draws its history. `snapshots`, `holds`, `order_restore` and `recovery`
+//! are the pages below it, which find their machine with `chosen`. `standing` has what the overview shows too.
 
 pub(super) mod actions;
 pub(super) mod chosen;
@@ -84,8 +84,8 @@ const BUTTONS: [(&str, Action); 8] = [
 
 /// The seconds between two updates of a page that lists all clients.
 pub(super) fn refresh_secs(is_busy: bool, clients: usize) -> usize {
-    let least = if is_busy { 2 } else { 15 };
-    (least + clients / CLIENTS_PER_SECOND).min(30)
+    let base_secs = if is_busy { 2 } else { 15 };
+    (base_secs + clients / CLIENTS_PER_SECOND).min(30)
 }
 
 #[derive(Template)]
@@ -178,7 +178,9 @@ impl OrderRow {
         let answer = status.clients.first().and_then(|(_, _, answer)| answer.as_ref());
         let run = answer.map(|answer| answer.run);
         let details = answer.and_then(|answer| fleet.details(answer.details.as_ref()?));
-        let details = details.filter(|it| !it.trim().is_empty()).map(|it| text::printable(it.trim()).into_owned());
+        let details = details
+            .filter(|messages| !messages.trim().is_empty())
+            .map(|messages| text::printable(messages.trim()).into_owned());
         let is_running = run.is_none() && control::orders::is_running(order, client, true, now);
         let is_awaited = is_running || (run.is_none() && now < order.given.plus_secs(AWAIT_SECS));
         let badge = match run {
@@ -238,11 +240,12 @@ fn details(machine: &Machine<'_>, domain: Option<String>, knows_connection: bool
 /// Returns all clients, and whether it is known which of them are connected.
 async fn list_clients(fleet: &Fleet) -> Result<(Vec<ClientStatus>, bool), PageError> {
     let operator = &fleet.session.operator;
-    let (all, knows_connection) = match read_within(CONNECTION_TIMEOUT, Box::pin(operator.clients_anywhere())).await {
-        Ok(all) => (all, true),
+    let (clients, knows_connection) = match read_within(CONNECTION_TIMEOUT, Box::pin(operator.clients_anywhere())).await
+    {
+        Ok(clients) => (clients, true),
         Err(_) => (read(operator.clients()).await?, false),
     };
-    Ok((fleet.sample.with_days(all), knows_connection))
+    Ok((fleet.sample.with_days(clients), knows_connection))
 }
 
 /// The latest orders that were given to this client alone, newest first.
@@ -277,10 +280,14 @@ async fn job_settings(fleet: &Fleet, page: &Page, client: &ClientStatus) -> Vec<
     }
 }
 
-pub(super) async fn show(State(fleet): Shared, page: Page, Path(wanted): Path<String>) -> Result<Response, PageError> {
+pub(super) async fn show(
+    State(fleet): Shared,
+    page: Page,
+    Path(name_or_id): Path<String>,
+) -> Result<Response, PageError> {
     let operator = &fleet.session.operator;
-    let (all, knows_connection) = list_clients(&fleet).await?;
-    let chosen = Chosen::among(&all, &wanted)?;
+    let (all_clients, knows_connection) = list_clients(&fleet).await?;
+    let chosen = Chosen::among(&all_clients, &name_or_id)?;
     let client = &chosen.client;
     let mut snapshots = read(operator.snapshots(chosen.id)).await?;
     let orders = recent_orders(&fleet, client).await?;
@@ -306,12 +313,21 @@ pub(super) async fn show(State(fleet): Shared, page: Page, Path(wanted): Path<St
         may_be_lost: machine.verdict.grade == Grade::Late || (client.revoked && !client.is_ended()),
         is_revoked: client.revoked,
         is_paused: machine.is_paused(now),
-        refresh_secs: refresh_secs(is_busy, all.len()),
-        issues: machine.health.issues.iter().map(|it| Issue::new(it.severity, &it.text, &it.advice)).collect(),
+        refresh_secs: refresh_secs(is_busy, all_clients.len()),
+        issues: machine
+            .health
+            .issues
+            .iter()
+            .map(|issue| Issue::new(issue.severity, &issue.text, &issue.advice))
+            .collect(),
         jobs: job_cards(JobRow::of_health(&machine.health, now), settings),
         is_report_lost: activity::is_report_lost(&machine.health),
         details: details(&machine, domain, knows_connection),
-        checks: client.passed_checks().iter().map(|it| (Moment::new(it.at, now), check::scope_text(it))).collect(),
+        checks: client
+            .passed_checks()
+            .iter()
+            .map(|passed| (Moment::new(passed.at, now), check::scope_text(passed)))
+            .collect(),
         pause_dates: pause_dates(now),
         held: snapshots.iter().filter(|snapshot| snapshot.is_held()).take(HELD_MAX).map(snapshot_row).collect(),
         snapshot_count: human::counted(snapshots.len() as u64, "snapshot"),

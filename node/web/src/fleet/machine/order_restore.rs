@@ -112,10 +112,10 @@ impl RestorePage {
 pub(crate) async fn show(
     State(fleet): Shared,
     page: Page,
-    Path(wanted): Path<String>,
+    Path(name_or_id): Path<String>,
     Query(form): Query<RestoreForm>,
 ) -> Result<Response, PageError> {
-    let machine = Chosen::find(&fleet, &wanted).await?;
+    let machine = Chosen::find(&fleet, &name_or_id).await?;
     let can_show_files =
         page.is_own_machine(machine.id) || (page.offers_changes() && machine.is_households_server(&fleet).await);
     if can_show_files {
@@ -130,7 +130,7 @@ pub(crate) async fn show(
 pub(crate) async fn submit(
     State(fleet): Shared,
     page: Page,
-    Path(wanted): Path<String>,
+    Path(name_or_id): Path<String>,
     Form(form): Form<RestoreForm>,
 ) -> Result<Response, PageError> {
     if !may_order_restore(&page) {
@@ -140,10 +140,10 @@ pub(crate) async fn submit(
     if page.is_service() {
         fleet.require_admin("order a restore", "order restore").await?;
     }
-    let machine = Chosen::find(&fleet, &wanted).await?;
-    let offer = RestorePage::load(&fleet, page, machine, form).await?;
-    match offer.order(&fleet).await {
+    let machine = Chosen::find(&fleet, &name_or_id).await?;
+    let restore_page = RestorePage::load(&fleet, page, machine, form).await?;
+    match restore_page.order(&fleet).await {
         Ok(response) => Ok(response),
-        Err(error) => Ok((error.status, render(&RestorePage { error: Some(error), ..offer })?).into_response()),
+        Err(error) => Ok((error.status, render(&RestorePage { error: Some(error), ..restore_page })?).into_response()),
     }
 }

@@ -14,7 +14,7 @@ use crate::{
     command::CommandLine,
     error::PageError,
     fleet::{Shared, read},
-    page::{NewToken, Notice, Page, Prose, render},
+    page::{Notice, NoticeToken, Page, Prose, render},
 };
 
 const HOUSEHOLD_STEPS: &str = "Install Nuthatch on the new machine, run `sudo nuthatch recover` as the sheet says, and \
@@ -55,9 +55,13 @@ fn may_be_replaced_by_household(machine: &Chosen) -> bool {
     machine.has_recovery_key() && !machine.client.is_ended()
 }
 
-pub(crate) async fn show(State(fleet): Shared, page: Page, Path(wanted): Path<String>) -> Result<Response, PageError> {
-    let all = read(fleet.session.operator.clients_anywhere()).await?;
-    let machine = Chosen::among(&all, &wanted)?;
+pub(crate) async fn show(
+    State(fleet): Shared,
+    page: Page,
+    Path(name_or_id): Path<String>,
+) -> Result<Response, PageError> {
+    let all_clients = read(fleet.session.operator.clients_anywhere()).await?;
+    let machine = Chosen::among(&all_clients, &name_or_id)?;
     let is_server = machine.is_households_server(&fleet).await;
     if may_be_replaced_by_household(&machine) && !is_server {
         page.unlock_for_household()?;
@@ -66,7 +70,7 @@ pub(crate) async fn show(State(fleet): Shared, page: Page, Path(wanted): Path<St
     render(&RecoveryPage {
         offers_kit: !machine.client.is_ended() && (custody.kit_kept || !machine.has_recovery_key()),
         is_server,
-        facts: recovery::facts_to_check(&machine.client, &all),
+        facts: recovery::facts_to_check(&machine.client, &all_clients),
         has_other_key: custody.escrow.is_some(),
         command: command(&page, &machine, machine.client.is_ended()),
         page,
@@ -77,10 +81,10 @@ pub(crate) async fn show(State(fleet): Shared, page: Page, Path(wanted): Path<St
 pub(crate) async fn create(
     State(fleet): Shared,
     page: Page,
-    Path(wanted): Path<String>,
+    Path(name_or_id): Path<String>,
     Form(form): Form<TokenForm>,
 ) -> Result<Response, PageError> {
-    let machine = Chosen::find(&fleet, &wanted).await?;
+    let machine = Chosen::find(&fleet, &name_or_id).await?;
     let is_read_only = form.read_only.is_some();
     let command = command(&page, &machine, is_read_only);
     fleet.require_admin_for("create recovery tokens", &command).await?;
@@ -98,7 +102,7 @@ pub(crate) async fn create(
         created.notes.iter().flat_map(|note| note.lines()).map(Prose::of_line).collect()
     };
     let notice = Notice {
-        token: Some(NewToken::Recovery(created.text)),
+        token: Some(NoticeToken::Recovery(created.text)),
         notes,
         ..Notice::new(format!("Created a recovery token for {}. It is shown only once.", machine.name), command)
     };

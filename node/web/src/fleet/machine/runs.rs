@@ -148,17 +148,17 @@ pub(crate) struct ErrorsForm {
 pub(crate) async fn ask_for_errors(
     State(fleet): Shared,
     page: Page,
-    Path(wanted): Path<String>,
+    Path(name_or_id): Path<String>,
     Form(form): Form<ErrorsForm>,
 ) -> Result<Response, PageError> {
     let operator = &fleet.session.operator;
-    let all = read(operator.clients()).await?;
-    let client = clients::among(&all, &wanted)?;
+    let all_clients = read(operator.clients()).await?;
+    let client = clients::among(&all_clients, &name_or_id)?;
     let id = client.enrollment.client;
     let run = read(find_run(&fleet.session, client, form.run)).await?;
     operator.order_diagnosis(id, &run, ONE_DAY).await?;
 
-    let command = page.operator_command("order diagnose").arg(format!("client:{}", command_name(&all, client)));
+    let command = page.operator_command("order diagnose").arg(format!("client:{}", command_name(&all_clients, client)));
     let name = shown(&client.enrollment.name);
     let text = format!("Asked {name} for the errors of that backup. They appear under Recent orders when it answers.");
     Ok(page.done(&format!("/fleet/{id}"), text, command.option("--run", form.run.to_string())))

@@ -108,26 +108,29 @@ fn command(page: &Page, machine: &Chosen, verb: &str, ids: &[impl AsRef<str>]) -
 pub(crate) async fn show(
     State(fleet): Shared,
     page: Page,
-    Path(wanted): Path<String>,
-    Query(listing): Query<Listing>,
+    Path(name_or_id): Path<String>,
+    Query(query): Query<Listing>,
 ) -> Result<Response, PageError> {
-    let machine = Chosen::find(&fleet, &wanted).await?;
+    let machine = Chosen::find(&fleet, &name_or_id).await?;
     let review = read(fleet.session.operator.review_snapshots(machine.id, None)).await?;
-    let mut all = review.snapshots.items;
-    all.retain(|snapshot| !snapshot.disposition.is_some_and(|disposition| disposition.is_purged()));
-    all.sort_by_key(|snapshot| std::cmp::Reverse(snapshot.record.taken_at()));
+    let mut snapshots = review.snapshots.items;
+    snapshots.retain(|snapshot| !snapshot.disposition.is_some_and(|disposition| disposition.is_purged()));
+    snapshots.sort_by_key(|snapshot| std::cmp::Reverse(snapshot.record.taken_at()));
     let is_forgotten = |snapshot: &ReviewedSnapshot| matches!(snapshot.disposition, Some(Disposition::Forgotten(_)));
-    let (forgotten, kept): (Vec<_>, Vec<_>) = all.into_iter().partition(is_forgotten);
+    let (forgotten, kept): (Vec<_>, Vec<_>) = snapshots.into_iter().partition(is_forgotten);
 
-    let listed = if listing.forgotten { &forgotten } else { &kept };
+    let listed = if query.forgotten { &forgotten } else { &kept };
     let path = format!("{}{}", page.base, machine.path("/snapshots"));
-    let href = with_query(&path, &[("forgotten", if listing.forgotten { "true" } else { "" })]);
-    let pager = Pager::new(listed.len(), &listing.page, &href);
+    let href = with_query(&path, &[("forgotten", if query.forgotten { "true" } else { "" })]);
+    let pager = Pager::new(listed.len(), &query.page, &href);
     let names = JobNames::of_client(&machine.client);
-    let rows = listed[pager.range.clone()].iter().map(|it| Row::new(&it.record, it.disposition, &names)).collect();
+    let rows = listed[pager.range.clone()]
+        .iter()
+        .map(|snapshot| Row::new(&snapshot.record, snapshot.disposition, &names))
+        .collect();
     let buttons = [("Pin", "pin"), ("Unpin", "unpin"), ("Forget", "forget"), ("Undelete", "undelete")];
     render(&SnapshotsPage {
-        shows_forgotten: listing.forgotten,
+        shows_forgotten: query.forgotten,
         kept_count: kept.len(),
         forgotten_count: forgotten.len(),
         shows_jobs: has_named_job(listed.iter().map(|snapshot| &snapshot.record)),
@@ -149,7 +152,7 @@ fn is_owner(page: &Page) -> bool {
 pub(crate) async fn submit(
     State(fleet): Shared,
     page: Page,
-    Path(wanted): Path<String>,
+    Path(name_or_id): Path<String>,
     Form(form): Form<Vec<(String, String)>>,
 ) -> Result<Response, PageError> {
     let values = |name: &str| -> Vec<String> {
@@ -163,7 +166,7 @@ pub(crate) async fn submit(
         "forget" => DispositionAction::Forget,
         _ => return Err(PageError::invalid("the form is incomplete")),
     };
-    let machine = Chosen::find(&fleet, &wanted).await?;
+    let machine = Chosen::find(&fleet, &name_or_id).await?;
     if !is_owner(&page) {
         let example = command(&page, &machine, &verb, &["SNAPSHOT"]);
         fleet.require_admin_for(&format!("{verb} snapshots"), &example).await?;
@@ -185,42 +188,42 @@ pub(crate) async fn submit(
         }
         _ => dispositions::result_text(client, &ids, action),
     };
-    let short: Vec<String> = ids.iter().map(|id| id.short()).collect();
-    Ok(page.done(&machine.path("/snapshots"), text, command(&page, &machine, &verb, &short)))
+    let short_ids: Vec<String> = ids.iter().map(|id| id.short()).collect();
+    Ok(page.done(&machine.path("/snapshots"), text, command(&page, &machine, &verb, &short_ids)))
 }
 
-/// Forgets the ticked snapshots if `previewed` is the digest of the current preview, which proves that the user has
+/// Forgets the ticked snapshots if `previewed_digest` is that of the current preview, which proves that the user has
 /// seen it. Otherwise it shows that preview.
 async fn forget(
     fleet: &Fleet,
     page: Page,
     machine: Chosen,
     ticked: Vec<String>,
-    previewed: &str,
+    previewed_digest: &str,
 ) -> Result<Response, PageError> {
     let request = Request { snapshots: &ticked, ..Request::default() };
-    let choice = read(Choice::fetch(&fleet.session, machine.client.clone(), &request)).await?;
-    if choice.chosen.is_empty() {
+    let plan = read(Choice::fetch(&fleet.session, machine.client.clone(), &request)).await?;
+    if plan.chosen.is_empty() {
         return Err(PageError::invalid("these snapshots are forgotten already"));
     }
-    let warnings = choice.warnings(&request);
-    let ids: Vec<String> = choice.chosen.iter().map(|snapshot| snapshot.id.short()).collect();
+    let warnings = plan.warnings(&request);
+    let ids: Vec<String> = plan.chosen.iter().map(|snapshot| snapshot.id.short()).collect();
     let digest = blake3::hash(format!("{ids:?}{warnings:?}").as_bytes()).to_hex().to_string();
     let counted = human::counted(ids.len() as u64, "snapshot");
     let command = command(&page, &machine, "forget", &ids).flag("--yes");
     let warnings: Vec<Prose> = warnings.iter().map(|warning| Prose::new(warning)).collect();
 
-    if previewed == digest {
-        choice.apply(&fleet.session, &request).await?;
+    if previewed_digest == digest {
+        plan.apply(&fleet.session, &request).await?;
         let text = format!("Forgot {counted}. Undelete works for seven days.");
         let path = machine.path("/snapshots?forgotten=true");
         return Ok(page.redirect(&path, Notice { notes: warnings, ..Notice::new(text, command) }));
     }
-    let error = (!previewed.is_empty())
+    let error = (!previewed_digest.is_empty())
         .then(|| PageError::invalid("nothing was forgotten, because the snapshots have changed since the preview"));
     let status = if error.is_some() { StatusCode::CONFLICT } else { StatusCode::OK };
-    let shows_jobs = has_named_job(&choice.chosen);
-    let rows = choice.chosen.iter().rev().map(|snapshot| Row::new(snapshot, None, &choice.names)).collect();
+    let shows_jobs = has_named_job(&plan.chosen);
+    let rows = plan.chosen.iter().rev().map(|snapshot| Row::new(snapshot, None, &plan.names)).collect();
     let preview = ForgetPage { page, machine, ticked, shows_jobs, rows, counted, warnings, digest, command, error };
     Ok((status, render(&preview)?).into_response())
 }

@@ -106,7 +106,7 @@ impl<'a> Machine<'a> {
             next_run: self.next_backup(now),
             current: self.current_backup(now),
             newest_copied: self.health.newest_copied().map(|at| Moment::or(at, now, "not yet")),
-            last_check: Moment::or(last_check.as_ref().map(|it| it.at), now, check::placeholder(self.client)),
+            last_check: Moment::or(last_check.as_ref().map(|passed| passed.at), now, check::placeholder(self.client)),
             check_share: last_check.as_ref().and_then(check::share_text),
             size: activity.map_or_else(|| "–".into(), |activity| human::bytes(activity.bytes)),
             strip: activity
@@ -119,7 +119,7 @@ impl<'a> Machine<'a> {
 pub(crate) fn headline(coverage: Option<Coverage>, cluster_issues: Option<&ClusterIssues>) -> (String, &'static str) {
     let tone = cluster_issues.unwrap_or(&ClusterIssues::default()).tone(coverage).name();
     // The machines alone would give good news that the cluster's state may contradict.
-    let is_good_news = coverage.is_some_and(|it| it.total > 0 && it.protected == it.total);
+    let is_good_news = coverage.is_some_and(|coverage| coverage.total > 0 && coverage.protected == coverage.total);
     match cluster_issues {
         None if is_good_news => ("Checking the cluster…".into(), "neutral"),
         Some(cluster_issues) if is_good_news && cluster_issues.problems().next().is_some() => {

@@ -53,37 +53,37 @@ pub(super) fn find(
         lacks_sheet: cluster.is_some_and(|cluster| cluster.lacks_sheet),
     };
 
-    let mut lines = Vec::new();
-    for found in missing::find(&facts) {
-        let mut line = Missing::new(&found);
-        match found.safeguard {
-            Safeguard::Kit => line.add_kit_link(page, machines),
+    let mut rows = Vec::new();
+    for missing_safeguard in missing::find(&facts) {
+        let mut row = Missing::new(&missing_safeguard);
+        match missing_safeguard.safeguard {
+            Safeguard::Kit => row.add_kit_link(page, machines),
             // The service has no root key to print.
             Safeguard::Sheet if page.is_service() => {
-                line.step = Prose::new(SHEET_STEP_OF_SERVICE);
-                line.commands.push(page.operator_command("sheet"));
+                row.step = Prose::new(SHEET_STEP_OF_SERVICE);
+                row.commands.push(page.operator_command("sheet"));
             }
-            Safeguard::Sheet if page.is_admin() => line.add_link(page, "/storage/sheet", "Print the sheet"),
-            Safeguard::Sheet => line.commands.push(sheet::print_command(page)),
-            Safeguard::Copy => line.add_copy_links(page, facts.storages),
-            Safeguard::AlertTarget => line.add_link(page, "/alerts/targets", "Add an alert target"),
-            Safeguard::Check => line.add_checks(page, clients, machines),
+            Safeguard::Sheet if page.is_admin() => row.add_link(page, "/storage/sheet", "Print the sheet"),
+            Safeguard::Sheet => row.commands.push(sheet::print_command(page)),
+            Safeguard::Copy => row.add_copy_links(page, facts.storages),
+            Safeguard::AlertTarget => row.add_link(page, "/alerts/targets", "Add an alert target"),
+            Safeguard::Check => row.add_checks(page, clients, machines),
         }
-        lines.push(line);
+        rows.push(row);
     }
-    lines
+    rows
 }
 
 impl Missing {
-    fn new(found: &missing::Missing) -> Self {
-        let step = match found.safeguard {
-            Safeguard::Kit | Safeguard::Check => found.step.as_str(),
+    fn new(missing_safeguard: &missing::Missing) -> Self {
+        let step = match missing_safeguard.safeguard {
+            Safeguard::Kit | Safeguard::Check => missing_safeguard.step.as_str(),
             Safeguard::Sheet => "If this computer is lost, the cluster can be rebuilt only with the sheet.",
             Safeguard::Copy => "If the storage is lost, so are its backups.",
             Safeguard::AlertTarget => "Nobody hears of a backup that fails or is late.",
         };
         Self {
-            name: found.safeguard.name(),
+            name: missing_safeguard.safeguard.name(),
             step: Prose::new(step),
             links: Vec::new(),
             checks: Vec::new(),
@@ -134,6 +134,8 @@ impl Missing {
 
 /// The machines that have a snapshot to check, and have never passed a check.
 fn unchecked<'a>(machines: &'a [Machine<'a>]) -> impl Iterator<Item = &'a ClientStatus> {
-    let judged = machines.iter().filter(|it| !matches!(it.verdict.grade, Grade::Revoked | Grade::Unknown));
-    judged.map(|it| it.client).filter(|client| client.newest.is_some() && client.last_passed_check().is_none())
+    let judged = machines.iter().filter(|machine| !matches!(machine.verdict.grade, Grade::Revoked | Grade::Unknown));
+    judged
+        .map(|machine| machine.client)
+        .filter(|client| client.newest.is_some() && client.last_passed_check().is_none())
 }

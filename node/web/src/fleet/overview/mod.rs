@@ -152,22 +152,24 @@ impl Selection {
         machines.retain(|machine| {
             let enrollment = &machine.client.enrollment;
             let tags = &machine.health.tags;
-            let has = |word: &str| {
+            let matches_word = |word: &str| {
                 tags.iter().chain([&enrollment.name]).any(|text| text.to_lowercase().contains(word))
                     || (word.len() >= 4 && enrollment.client.to_string().starts_with(word))
             };
-            (self.tag.is_empty() || tags.contains(&self.tag)) && query.split_whitespace().all(has)
+            (self.tag.is_empty() || tags.contains(&self.tag)) && query.split_whitespace().all(matches_word)
         });
     }
 
     /// Sorts by the chosen column, or by health grade if there is none. Ties stay in the order of their names.
     fn sort(&self, machines: &mut [Machine<'_>]) {
-        machines.sort_by_cached_key(|it| it.client.enrollment.name.to_lowercase());
+        machines.sort_by_cached_key(|machine| machine.client.enrollment.name.to_lowercase());
         match self.sort.as_str() {
             "name" => {}
-            "last" => machines.sort_by_key(|it| it.verdict.last_good.time()),
-            "size" => machines.sort_by_cached_key(|it| Reverse(it.client.activity().map(|activity| activity.bytes))),
-            _ => machines.sort_by_key(|it| it.verdict.grade),
+            "last" => machines.sort_by_key(|machine| machine.verdict.last_good.time()),
+            "size" => {
+                machines.sort_by_cached_key(|machine| Reverse(machine.client.activity().map(|activity| activity.bytes)))
+            }
+            _ => machines.sort_by_key(|machine| machine.verdict.grade),
         }
     }
 }

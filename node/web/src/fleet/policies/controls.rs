@@ -24,14 +24,14 @@ fn values(field: &Field) -> &'static [&'static str] {
 
 /// The buttons of a field, or none if it takes free text.
 pub(super) fn choices(field: &Field, current: &str) -> Vec<Choice> {
-    let mut all: Vec<&str> = values(field).to_vec();
-    if all.is_empty() {
+    let mut offered: Vec<&str> = values(field).to_vec();
+    if offered.is_empty() {
         return Vec::new();
     }
-    all.insert(0, "");
+    offered.insert(0, "");
     // A value of a later release must survive the form.
-    if !all.contains(&current) {
-        all.push(current);
+    if !offered.contains(&current) {
+        offered.push(current);
     }
     let choice = |value: &str| {
         let word = match value {
@@ -42,7 +42,7 @@ pub(super) fn choices(field: &Field, current: &str) -> Vec<Choice> {
         };
         Choice { value: value.into(), label: label(word), is_chosen: value == current }
     };
-    all.into_iter().map(choice).collect()
+    offered.into_iter().map(choice).collect()
 }
 
 /// Common values of a field that takes free text.

@@ -165,7 +165,12 @@ impl Subject {
     }
 
     /// All layers of a machine. For other selectors, the layers that all their machines share.
-    async fn layers(fleet: &Fleet, names: &Names<'_>, selector: &Selector, all: &Policies) -> Result<Layers, CliError> {
+    async fn layers(
+        fleet: &Fleet,
+        names: &Names<'_>,
+        selector: &Selector,
+        policies: &Policies,
+    ) -> Result<Layers, CliError> {
         let mut selectors = vec![Selector::Cluster];
         match selector {
             Selector::Cluster => {}
@@ -178,10 +183,12 @@ impl Subject {
             }
             Selector::Client(id) => {
                 let client = names.clients().await?.iter().find(|client| client.enrollment.client == *id);
-                return Ok(client.map(|client| Layers::as_read_by(all, client)).unwrap_or_default());
+                return Ok(client.map(|client| Layers::as_read_by(policies, client)).unwrap_or_default());
             }
         }
-        let layers = selectors.into_iter().filter_map(|it| all.get(&it).cloned().map(|layer| (it, layer)));
+        let layers = selectors
+            .into_iter()
+            .filter_map(|applying| policies.get(&applying).cloned().map(|layer| (applying, layer)));
         Ok(Layers { layers: layers.collect(), ..Layers::default() })
     }
 
@@ -199,14 +206,14 @@ impl Subject {
     /// Builds a field's row: its inputs as submitted, or else as stored, and its effective values grouped by the layer
     /// that sets them.
     fn row(&self, field: &'static Field, resolved: &Resolved, form: &Submitted) -> Row {
-        let own = Origin::Policy(self.selector.clone(), self.path.clone());
+        let own_origin = Origin::Policy(self.selector.clone(), self.path.clone());
         let effective_from = |origin: &Origin, item: Option<&str>, fixed: bool| {
             let is_of_section = self.job.is_main() || self.layers.is_set_for(&self.job, field.name, origin, item);
             let name = self.layers.origin_in(&self.job, field.name, origin, item);
             Effective {
                 values: Vec::from_iter(item.map(|text| shown(&policy::shown_value(text)))),
                 origin: shown(&name) + if fixed { ", fixed" } else { "" },
-                is_own: *origin == own && is_of_section,
+                is_own: *origin == own_origin && is_of_section,
             }
         };
         let mut effective: Vec<Effective> = Vec::new();
@@ -222,7 +229,9 @@ impl Subject {
         }
 
         let setting = setting(&self.section, self.path.as_deref(), field);
-        let ignored = setting.and(resolved.unheeded.iter().find(|it| it.field == field.name && it.origin == own));
+        let ignored = setting.and(
+            resolved.unheeded.iter().find(|unheeded| unheeded.field == field.name && unheeded.origin == own_origin),
+        );
         let stored = || Inputs::of(setting);
         let inputs = Inputs::submitted(form, field).unwrap_or_else(stored);
         Row {
@@ -236,7 +245,7 @@ impl Subject {
             suggestions: suggestions(field),
             inputs,
             effective,
-            fixed_by: ignored.and_then(|it| it.fixed_by.as_ref()).map(|by| shown(&self.layers.origin(by))),
+            fixed_by: ignored.and_then(|unheeded| unheeded.fixed_by.as_ref()).map(|by| shown(&self.layers.origin(by))),
         }
     }
 
@@ -345,17 +354,17 @@ async fn change(
         ));
     }
     let message = message(form)?;
-    let mut start = page.operator_command("policy set").arg(&subject.who);
+    let mut base_command = page.operator_command("policy set").arg(&subject.who);
     if !subject.job.is_main() {
-        start = start.option("--job", subject.job.as_str());
+        base_command = base_command.option("--job", subject.job.as_str());
     }
     if let Some(path) = &subject.path {
-        start = start.option("--path", path);
+        base_command = base_command.option("--path", path);
     }
     if !message.is_empty() {
-        start = start.option("--message", &message);
+        base_command = base_command.option("--message", &message);
     }
-    let command = if clears { start.flag("--clear") } else { edit.command(&start) };
+    let command = if clears { base_command.flag("--clear") } else { edit.command(&base_command) };
 
     let amendment = read(Amendment::new(&fleet.session, &message, !saves)).await?;
     let replace = |before: &Policies| -> Result<Policies, Failure> {

@@ -103,15 +103,16 @@ pub(super) fn setting<'a>(layer: &'a Layer, path: Option<&str>, field: &Field) -
 pub(super) fn merge(form: &mut Submitted, stored: &Layer, path: Option<&str>) -> Vec<String> {
     let mut conflicts = Vec::new();
     for field in control::policy::FIELDS {
-        let (Some(typed), Some(was)) = (Inputs::submitted(form, field), form.get(&format!("was.{}", field.name)))
+        let (Some(typed), Some(initial_digest)) =
+            (Inputs::submitted(form, field), form.get(&format!("was.{}", field.name)))
         else {
             continue;
         };
         let present = Inputs::of(setting(stored, path, field));
-        let is_unedited = typed.digest() == *was;
+        let is_unedited = typed.digest() == *initial_digest;
         if is_unedited {
             form.retain(|input, _| input.split_once('.').is_none_or(|(_, name)| name != field.name));
-        } else if present.digest() != *was && present != typed {
+        } else if present.digest() != *initial_digest && present != typed {
             let words = present.words(field).join(" ");
             conflicts.push(if words.is_empty() {
                 format!("`{}` is now inherited", field.name)
@@ -137,16 +138,17 @@ impl Edit {
         for field in control::policy::FIELDS {
             let old = Inputs::of(setting(stored, path, field));
             let Some(new) = Inputs::submitted(form, field).filter(|new| *new != old) else { continue };
-            let whole = Invocation { unset: vec![field.name], words: new.words(field), fixed: new.fixed };
-            let wanted = whole.apply(stored, path)?;
-            if wanted == *stored {
+            let full_invocation = Invocation { unset: vec![field.name], words: new.words(field), fixed: new.fixed };
+            let wanted_layer = full_invocation.apply(stored, path)?;
+            if wanted_layer == *stored {
                 continue;
             }
             // The command is shorter if the new arguments alone have the same effect.
             let old_words = old.words(field);
-            let words = whole.words.iter().filter(|word| !old_words.contains(word)).cloned().collect();
-            let short = Invocation { unset: Vec::new(), words, fixed: new.fixed };
-            let chosen = if short.apply(stored, path)? == wanted { short } else { whole };
+            let words = full_invocation.words.iter().filter(|word| !old_words.contains(word)).cloned().collect();
+            let short_invocation = Invocation { unset: Vec::new(), words, fixed: new.fixed };
+            let chosen =
+                if short_invocation.apply(stored, path)? == wanted_layer { short_invocation } else { full_invocation };
             let invocation = &mut invocations[usize::from(new.fixed)];
             invocation.unset.extend(chosen.unset);
             invocation.words.extend(chosen.words);
@@ -155,15 +157,16 @@ impl Edit {
         Ok(Self { layer, invocations })
     }
 
-    /// Completes `start`, which is `policy set` with the selector and the common options.
-    pub(super) fn command(&self, start: &CommandLine) -> CommandLine {
-        let needed = self.invocations.iter().filter(|it| !it.unset.is_empty() || !it.words.is_empty());
+    /// Completes `base_command`, which is `policy set` with the selector and the common options.
+    pub(super) fn command(&self, base_command: &CommandLine) -> CommandLine {
+        let needed =
+            self.invocations.iter().filter(|invocation| !invocation.unset.is_empty() || !invocation.words.is_empty());
         let commands = needed.map(|invocation| {
-            let command = invocation.words.iter().fold(start.clone(), |command, word| command.arg(word));
+            let command = invocation.words.iter().fold(base_command.clone(), |command, word| command.arg(word));
             let command = invocation.unset.iter().fold(command, |command, field| command.option("--unset", field));
             if invocation.fixed { command.flag("--fixed") } else { command }
         });
-        commands.reduce(CommandLine::then).unwrap_or_else(|| start.clone())
+        commands.reduce(CommandLine::then).unwrap_or_else(|| base_command.clone())
     }
 }
 

@@ -153,20 +153,20 @@ pub(super) async fn history(
     page: Page,
     Query(query): Query<HistoryQuery>,
 ) -> Result<Response, PageError> {
-    let mut all = read(revisions(&fleet.session)).await?;
-    all.reverse();
+    let mut newest_first = read(revisions(&fleet.session)).await?;
+    newest_first.reverse();
     let href = format!("{}/policies/history", page.base);
-    let pager = Pager::new(all.len(), &query.page, &href);
-    let listed = &all[pager.range.clone()];
+    let pager = Pager::new(newest_first.len(), &query.page, &href);
+    let listed = &newest_first[pager.range.clone()];
     let selected: u64 = query.revision.parse().unwrap_or(listed.first().map_or(0, |newest| newest.number));
     let diff = read(changes_of(&fleet, selected)).await;
-    let revisions = listed.iter().map(|it| RevisionRow {
-        number: it.number,
-        href: with_query(&href, &[("revision", &it.number.to_string()), ("page", &query.page)]),
-        at: Moment::new(UnixMillis(it.at_ms), fleet.now()),
-        by: shown(&it.by),
-        message: shown(&it.message),
-        is_selected: it.number == selected,
+    let revisions = listed.iter().map(|revision| RevisionRow {
+        number: revision.number,
+        href: with_query(&href, &[("revision", &revision.number.to_string()), ("page", &query.page)]),
+        at: Moment::new(UnixMillis(revision.at_ms), fleet.now()),
+        by: shown(&revision.by),
+        message: shown(&revision.message),
+        is_selected: revision.number == selected,
     });
     let [previous, number] = [selected.saturating_sub(1), selected].map(|number| number.to_string());
     render(&HistoryPage {

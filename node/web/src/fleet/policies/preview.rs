@@ -115,16 +115,17 @@ impl Retention {
 
 impl Expiring {
     pub(crate) fn new(name: &str, review: &SnapshotReview) -> Self {
-        let all = || review.snapshots.items.iter();
-        let expiring: Vec<_> = all().filter(|it| RetentionState::of(it) == RetentionState::Expire).collect();
-        let kept = all().filter(|it| RetentionState::of(it) == RetentionState::Keep).count() as u64;
+        let reviewed = || review.snapshots.items.iter();
+        let expiring: Vec<_> =
+            reviewed().filter(|snapshot| RetentionState::of(snapshot) == RetentionState::Expire).collect();
+        let kept = reviewed().filter(|snapshot| RetentionState::of(snapshot) == RetentionState::Keep).count() as u64;
         let summary = match &review.hold {
             Some(hold) => shown(&format!("nothing expires at present: {hold}")),
             None => format!("forgets {}, keeps {}", human::count(expiring.len() as u64), human::count(kept)),
         };
         let listed = expiring.iter().rev().take(SNAPSHOTS_MAX);
         let mut snapshots: Vec<_> =
-            listed.map(|it| (it.record.id.short(), human::time(it.record.taken_at()))).collect();
+            listed.map(|snapshot| (snapshot.record.id.short(), human::time(snapshot.record.taken_at()))).collect();
         if expiring.len() > SNAPSHOTS_MAX {
             snapshots.push((String::new(), format!("and {} older ones", expiring.len() - SNAPSHOTS_MAX)));
         }
@@ -143,7 +144,7 @@ impl Preview {
     ) -> Self {
         let retention = Retention::new(outcome.consequences.expiring.as_ref());
         let affected = &outcome.consequences.preview.affected;
-        let mut machines: Vec<String> = affected.iter().flatten().map(|it| shown(&it.name)).collect();
+        let mut machines: Vec<String> = affected.iter().flatten().map(|machine| shown(&machine.name)).collect();
         let reach = match affected {
             Some(affected) => format!("Affects {}", human::counted(affected.len() as u64, "machine")),
             None => "The affected machines are unknown".into(),

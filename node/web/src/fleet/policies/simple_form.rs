@@ -135,14 +135,14 @@ impl SettingsPage {
 pub(crate) async fn show(
     State(fleet): Shared,
     page: Page,
-    Path(wanted): Path<String>,
+    Path(name_or_id): Path<String>,
     Query(mut query): Query<Submitted>,
 ) -> Result<Response, PageError> {
     // A link must not fill in a name that the user did not type.
     if query.contains_key("new") {
         query.remove("job");
     }
-    let machine = Chosen::find(&fleet, &wanted).await?;
+    let machine = Chosen::find(&fleet, &name_or_id).await?;
     let (_, policies) = read(fleet.session.operator.policies()).await?;
     render(&SettingsPage::new(page, machine, &policies, &query)?)
 }
@@ -152,14 +152,14 @@ pub(crate) async fn show(
 pub(crate) async fn submit(
     State(fleet): Shared,
     page: Page,
-    Path(wanted): Path<String>,
+    Path(name_or_id): Path<String>,
     Form(form): Form<Submitted>,
 ) -> Result<Response, PageError> {
     let action = form.get("action").map_or("", String::as_str);
     if action == "save" {
         fleet.require_admin("change policies", "policy set").await?;
     }
-    let machine = Chosen::find(&fleet, &wanted).await?;
+    let machine = Chosen::find(&fleet, &name_or_id).await?;
     let inputs = Settings::submitted(&form, "").zip(Settings::submitted(&form, "was."));
     let (typed, was) = inputs.ok_or_else(|| PageError::invalid("the form is incomplete"))?;
     let (_, policies) = read(fleet.session.operator.policies()).await?;
@@ -211,7 +211,8 @@ async fn change(
 
     let message = message(form)?;
     let who = format!("client:{}", machine.word);
-    let mut command = arguments.iter().fold(page.operator_command("policy set").arg(&who), |line, it| line.arg(it));
+    let mut command =
+        arguments.iter().fold(page.operator_command("policy set").arg(&who), |line, argument| line.arg(argument));
     if !job.is_main() || has_named_jobs(policies, machine) {
         command = command.option("--job", job.as_str());
     }
@@ -245,9 +246,12 @@ fn refuse_fixed(
     selector: &Selector,
     arguments: &[String],
 ) -> Result<(), PageError> {
-    let own = Origin::Policy(selector.clone(), None);
+    let own_origin = Origin::Policy(selector.clone(), None);
     let ignores = |resolved: &Resolved, field: &str| {
-        resolved.unheeded.iter().any(|it| it.field == field && it.origin == own && it.fixed_by.is_some())
+        resolved
+            .unheeded
+            .iter()
+            .any(|setting| setting.field == field && setting.origin == own_origin && setting.fixed_by.is_some())
     };
     for field in arguments.iter().filter_map(|argument| argument.split(['+', '-', '=']).next()) {
         let has_no_effect = after.texts(field) == before.texts(field);

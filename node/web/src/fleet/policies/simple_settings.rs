@@ -48,7 +48,7 @@ pub(crate) struct Settings {
     /// A value of `SCHEDULES`, or the text of any other schedule.
     pub(crate) when: String,
     pub(crate) time: String,
-    /// A value of `PLANS`, or the text of any other rules.
+    /// A value of `RETENTION_PLANS`, or the text of any other rules.
     pub(crate) keep: String,
 }
 
@@ -210,12 +210,12 @@ impl Settings {
             has_time,
             words: String::new(),
         };
-        let mut all: Vec<Choice> =
+        let mut choices: Vec<Choice> =
             SCHEDULES.iter().map(|(value, label, has_time)| choice(value, (*label).into(), *has_time)).collect();
-        if all.iter().all(|choice| choice.value != self.when) {
-            all.push(choice(&self.when, format!("As now: {}", self.when), false));
+        if choices.iter().all(|choice| choice.value != self.when) {
+            choices.push(choice(&self.when, format!("As now: {}", self.when), false));
         }
-        all
+        choices
     }
 
     /// The retention plans that the form offers, which include this one. `present` is the policy of today.
@@ -226,15 +226,15 @@ impl Settings {
             has_time: false,
             words: retention_words(&rules.values()),
         };
-        let mut all = Vec::new();
+        let mut choices = Vec::new();
         for (value, label, plan) in PLANS {
             let arguments = KEEP_FIELDS.iter().zip(plan).map(|(field, wanted)| format!("{field}={wanted}"));
-            all.push(choice(value, label, &resolve_alone(arguments)));
+            choices.push(choice(value, label, &resolve_alone(arguments)));
         }
-        if all.iter().all(|choice| choice.value != self.keep) {
-            all.push(choice(&self.keep, "As now", present));
+        if choices.iter().all(|choice| choice.value != self.keep) {
+            choices.push(choice(&self.keep, "As now", present));
         }
-        all
+        choices
     }
 
     /// The arguments of `policy set` for the edits since the form showed `was`. `present` is the job's policy of today.

@@ -160,24 +160,24 @@ fn pruning_notes(domain: &DomainPruning) -> Vec<String> {
 }
 
 /// Whether the measurements found no snapshot, and data has been stored since. Their zeros would then mislead.
-fn is_before_first_backup(measured: &[&Usage], current: Option<u64>) -> bool {
+fn is_before_first_backup(measured: &[&Usage], current_bytes: Option<u64>) -> bool {
     let has_snapshots =
         |usage: &&Usage| usage.snapshots > 0 || usage.snapshots_forgotten > 0 || usage.snapshots_due > 0;
     let stored = measured.iter().map(|usage| usage.stored).fold(0, u64::saturating_add);
-    !measured.iter().any(has_snapshots) && current > Some(stored)
+    !measured.iter().any(has_snapshots) && current_bytes > Some(stored)
 }
 
-/// Sums the last measurements of all domains. `current` is today's estimate of the stored bytes.
-fn figures(measured: Vec<&Usage>, current: Option<u64>) -> Vec<(&'static str, String, String)> {
-    if is_before_first_backup(&measured, current) {
-        return unmeasured_figures(current, "Not measured since the first backup");
+/// Sums the last measurements of all domains. `current_bytes` is today's estimate of the stored bytes.
+fn figures(measured: Vec<&Usage>, current_bytes: Option<u64>) -> Vec<(&'static str, String, String)> {
+    if is_before_first_backup(&measured, current_bytes) {
+        return unmeasured_figures(current_bytes, "Not measured since the first backup");
     }
     if measured.is_empty() {
-        return unmeasured_figures(current, "Not measured yet");
+        return unmeasured_figures(current_bytes, "Not measured yet");
     }
 
     let sum = |figure: fn(&Usage) -> u64| measured.iter().copied().map(figure).fold(0, u64::saturating_add);
-    let stored = current.unwrap_or(sum(|usage| usage.stored));
+    let stored = current_bytes.unwrap_or(sum(|usage| usage.stored));
     let live = sum(|usage| usage.live);
     let referenced = sum(|usage| usage.referenced);
     let saved = referenced.saturating_sub(live);
@@ -205,9 +205,9 @@ fn figures(measured: Vec<&Usage>, current: Option<u64>) -> Vec<(&'static str, St
 
 /// The figures to show without a usable measurement: the estimate of the stored bytes if there is one, and dashes with
 /// `reason` for the others.
-fn unmeasured_figures(current: Option<u64>, reason: &str) -> Vec<(&'static str, String, String)> {
+fn unmeasured_figures(current_bytes: Option<u64>, reason: &str) -> Vec<(&'static str, String, String)> {
     let unknown = |label| (label, "–".to_owned(), reason.to_owned());
-    let stored = current.map_or_else(|| unknown(STORED), stored_figure);
+    let stored = current_bytes.map_or_else(|| unknown(STORED), stored_figure);
     vec![stored, unknown(NEEDED), unknown(SAVED), unknown(FREEABLE)]
 }
 
@@ -231,8 +231,8 @@ fn commands(page: &Page, storage: &StoragePruning) -> Vec<(&'static str, Command
 fn issues_about(storage_name: &str, cluster: &ClusterHealth) -> Vec<Issue> {
     // A finding about a copy names it as `STORAGE/COPY`.
     let copy_prefix = format!("{storage_name}/");
-    let all = cluster.cluster_issues.problems().chain(cluster.cluster_issues.warnings());
-    all.filter(|issue| issue.about == storage_name || issue.about.starts_with(&copy_prefix)).map(Issue::of).collect()
+    let issues = cluster.cluster_issues.problems().chain(cluster.cluster_issues.warnings());
+    issues.filter(|issue| issue.about == storage_name || issue.about.starts_with(&copy_prefix)).map(Issue::of).collect()
 }
 
 pub(super) async fn show(

@@ -63,7 +63,7 @@ pub(crate) struct CopyJobs {
 
 impl CopyJobs {
     /// The result of adding a copy, if it came after the browser had stopped waiting. A success is shown for
-    /// `RESULT_SECS`, and a failure until the next attempt.
+    /// `SUCCESS_SHOWN_SECS`, and a failure until the next attempt.
     pub(crate) fn late_outcome(&self, now: UnixMillis) -> Option<Issue> {
         let late = self.late.lock().unwrap_or_else(PoisonError::into_inner);
         let (at, outcome) =
@@ -154,7 +154,8 @@ impl CopyForm {
 impl CopyPage {
     async fn load(fleet: &Fleet, page: Page, mut form: CopyForm) -> Result<Self, PageError> {
         let storages = read(fleet.session.operator.pruning()).await?.storages;
-        let storage = storages.iter().find(|it| form.storage.is_empty() || it.repository.to_string() == form.storage);
+        let storage =
+            storages.iter().find(|storage| form.storage.is_empty() || storage.repository.to_string() == form.storage);
         let storage = storage.ok_or_else(|| PageError::not_found("there is no such storage"))?;
         form.storage = storage.repository.to_string();
         let storage_option = (storages.len() > 1).then(|| storage.name.clone());
@@ -265,21 +266,21 @@ pub(crate) async fn submit(
     Form(form): Form<CopyForm>,
 ) -> Result<Response, PageError> {
     // The service has no access to the server's disks.
-    let only_shows = form.action == "command" || form.is_remote() || (page.is_service() && !form.is_bucket());
-    if !only_shows {
+    let only_shows_command = form.action == "command" || form.is_remote() || (page.is_service() && !form.is_bucket());
+    if !only_shows_command {
         fleet.require_admin("add copies", "storage copy add").await?;
     }
-    let filled = CopyPage::load(&fleet, page, form).await?;
-    let error = if only_shows {
-        match filled.command_line() {
-            Ok(command) => return render(&CopyPage { command: Some(command), ..filled }),
+    let filled_page = CopyPage::load(&fleet, page, form).await?;
+    let error = if only_shows_command {
+        match filled_page.command_line() {
+            Ok(command) => return render(&CopyPage { command: Some(command), ..filled_page }),
             Err(error) => error,
         }
     } else {
-        match filled.add(&fleet).await {
+        match filled_page.add(&fleet).await {
             Ok(response) => return Ok(response),
             Err(error) => error,
         }
     };
-    Ok((error.status, render(&CopyPage { error: Some(error), ..filled })?).into_response())
+    Ok((error.status, render(&CopyPage { error: Some(error), ..filled_page })?).into_response())
 }

@@ -98,8 +98,8 @@ pub(crate) async fn confirm(
 }
 
 /// The data directory of the machine, if it is the one that serves the page.
-async fn own_data_dir(fleet: &Fleet, page: &Page, wanted: &str) -> Result<PathBuf, PageError> {
-    let machine = Chosen::find(fleet, wanted).await?;
+async fn own_data_dir(fleet: &Fleet, page: &Page, name_or_id: &str) -> Result<PathBuf, PageError> {
+    let machine = Chosen::find(fleet, name_or_id).await?;
     if let Some(data_dir) = &fleet.data_dir
         && page.is_own_machine(machine.id)
     {
@@ -112,19 +112,19 @@ async fn own_data_dir(fleet: &Fleet, page: &Page, wanted: &str) -> Result<PathBu
 pub(crate) async fn show_kit(
     State(fleet): Shared,
     page: Page,
-    Path(wanted): Path<String>,
+    Path(name_or_id): Path<String>,
 ) -> Result<Response, PageError> {
-    let data_dir = own_data_dir(&fleet, &page, &wanted).await?;
+    let data_dir = own_data_dir(&fleet, &page, &name_or_id).await?;
     render(&SheetPage::of_machine(page, &data_dir).await?)
 }
 
 pub(crate) async fn check_kit(
     State(fleet): Shared,
     page: Page,
-    Path(wanted): Path<String>,
+    Path(name_or_id): Path<String>,
     Form(form): Form<Confirmation>,
 ) -> Result<Response, PageError> {
-    let data_dir = own_data_dir(&fleet, &page, &wanted).await?;
+    let data_dir = own_data_dir(&fleet, &page, &name_or_id).await?;
     if let Err(error) = steps::check_kit(&data_dir, &form.answer).await {
         return SheetPage::of_machine(page, &data_dir).await?.refusing(error);
     }
