@@ -16,7 +16,7 @@ use node_host::human;
 use protocol::{replicated::IssueKind, time::UnixMillis, wire::ClientStatus};
 use serde::Deserialize;
 
-use self::missing::{self, Missing};
+use self::missing::Missing;
 use super::{
     Shared,
     cluster::health::{self, ClusterHealth},
