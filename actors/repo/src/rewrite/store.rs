@@ -23,7 +23,7 @@ use super::{Replacement, Rewriter};
 use crate::{
     backup::segments,
     context::Context,
-    damage::recheck::recheck,
+    recheck::recheck,
     encrypt::ChunkEncryptor,
     error::{Kind, RepoError},
     index::{Index, Segments},

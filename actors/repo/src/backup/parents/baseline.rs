@@ -14,7 +14,7 @@ use protocol::{
 use crate::{
     backup::{BackupJob, Outcome, scan::Disks},
     context::Context,
-    damage::DamagedObjects,
+    damaged_objects::DamagedObjects,
     error::{Kind, RepoError},
     index::{Index, Suspects},
     paths,

@@ -39,7 +39,7 @@ use crate::{
         resume::{adopt_packs::Recovered, journal::StoredPack},
     },
     context::Context,
-    damage::recheck,
+    recheck,
     encrypt::ChunkEncryptor,
     error::{Kind, RepoError},
     index::Index,
