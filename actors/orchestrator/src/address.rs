@@ -3,11 +3,6 @@
 //! Invariant: a reported address is announced only if most peers report it, this node has verified it itself, or an
 //! admin reports it while no peer is reachable.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
-};
-
 use control::network::addresses::{self, OwnAddress};
 use protocol::{
     failure::Failure,
@@ -16,30 +11,7 @@ use protocol::{
     wire,
 };
 
-use super::context::Context;
-
-/// This node's configured and observed addresses. Clones share them.
-#[derive(Debug, Clone, Default)]
-pub struct Address {
-    /// The configured address.
-    named: Option<String>,
-    /// The address at which each peer reports reaching this node.
-    sightings: Arc<Mutex<BTreeMap<NodeId, String>>>,
-}
-
-impl Address {
-    /// Starts with only the configured address.
-    pub fn new(named: Option<String>) -> Self {
-        Self { named, sightings: Arc::default() }
-    }
-
-    /// Records where a peer reaches this node, and returns the reports of all peers.
-    fn note(&self, by: NodeId, at: &str) -> BTreeMap<NodeId, String> {
-        let mut sightings = self.sightings.lock().unwrap_or_else(PoisonError::into_inner);
-        sightings.insert(by, at.to_owned());
-        sightings.clone()
-    }
-}
+use crate::context::Context;
 
 /// Handles a peer's report that it has reached this node at `at`.
 pub async fn take_peer_report(context: &Context, by: NodeId, at: &str) -> Result<(), Failure> {

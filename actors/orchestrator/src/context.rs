@@ -22,15 +22,15 @@ use protocol::{
 use tokio::sync::watch;
 
 use crate::{
-    address::Address,
     audit::Acts,
     configurations::Configurations,
     consensus::{Forgery, Log, log_marker::LogMarker},
-    damage::{rescue::Rescues, scrub::Scrubber},
     enrollment_secrets::EnrollmentSecrets,
     gossip::Gossip,
     records::Records,
+    scrubber::Scrubber,
     secrets::Secrets,
+    state::{CopyBackups, Rejections, SignedFacts, address::Address, health::Observations, rescues::Rescues},
 };
 
 /// The incarnation of a ledger that was never rebuilt.
@@ -79,15 +79,15 @@ pub struct Context {
     /// The digest of the records in the newest backup that all working storages have, while this node leads.
     pub records_backed_up: Shared<Option<Hash>>,
     /// The last ledger backup in each copy.
-    pub copy_backups: Shared<super::copy::backups::CopyBackups>,
+    pub copy_backups: Shared<CopyBackups>,
     /// The targets at which this node's alerts do not arrive.
     pub unreached: Shared<Vec<String>>,
     /// The targets at which this node's weekly report does not arrive.
     pub unreported: Shared<Vec<String>>,
     /// The targets of which a mail server rejects some recipients.
-    pub rejections: crate::delivery::Rejections,
+    pub rejections: Rejections,
     /// The space of the storages, the progress of backups, and the findings of the health checks.
-    pub health: super::health::Observations,
+    pub health: Observations,
     /// Pending entries for the audit trail.
     pub acts: Acts,
     /// Whether this node was adopted for a rebuild.
@@ -95,7 +95,7 @@ pub struct Context {
     /// Held while index segments are written and published, so that the publisher and a prune run take turns.
     pub publishing: Arc<tokio::sync::Mutex<()>>,
     /// A cache of the facts for retention in commit objects whose signatures this node has verified.
-    pub signed_facts: Shared<BTreeMap<ClientId, BTreeMap<SnapshotId, crate::retention::SignedFacts>>>,
+    pub signed_facts: Shared<BTreeMap<ClientId, BTreeMap<SnapshotId, SignedFacts>>>,
     /// The confirmed finding of this node's integrity check of retention and pruning.
     pub integrity_issue: Shared<Option<HealthIssue>>,
 }

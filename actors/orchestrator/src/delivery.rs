@@ -2,9 +2,8 @@
 //!
 //! Invariant: a message that some recipients have counts as delivered, so that a retry cannot duplicate it.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
-use actors_net::shared::Shared;
 use control::health::issues;
 use env::notifier::{Notice, SendError};
 use protocol::{record::Target, replicated::HealthIssue};
@@ -15,16 +14,6 @@ use crate::context::Context;
 const REPORTED_MAX: usize = 4;
 /// The limit on a reason, most of which is a mail server's text.
 const REASON_BYTES_MAX: usize = 1000;
-
-/// The targets whose last message from this node reached only some recipients, by name, each with the reason.
-#[derive(Clone)]
-pub struct Rejections(Shared<BTreeMap<String, (Target, String)>>);
-
-impl Default for Rejections {
-    fn default() -> Self {
-        Self(Shared::new(BTreeMap::new()))
-    }
-}
 
 /// Makes one delivery attempt. A message that reached only some recipients is an error.
 pub async fn send(context: &Context, target: &Target, notice: &Notice, timeout: Duration) -> Result<(), SendError> {

@@ -22,7 +22,7 @@ use protocol::{
 use ractor::ActorRef;
 use tokio::sync::{Semaphore, watch};
 
-use super::{Message, Settings, context::Context, metrics, requests::Requests};
+use crate::{context::Context, message::Message, metrics, requests::Requests, settings::Settings};
 
 /// Effectively unlimited: the server already bounds the number of calls.
 const CALLS_MAX: u32 = u32::MAX >> 4;

@@ -35,7 +35,7 @@ use protocol::{
 use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef};
 use tokio::sync::{Mutex, mpsc};
 
-use super::records::Records;
+use crate::records::Records;
 
 const INTERVAL: Duration = Duration::from_millis(500);
 /// The retention time of a dead node's state. chitchat's default is a day.

@@ -9,7 +9,7 @@ use protocol::{
     wire::{Answer, Health, JobHealth, StorageHealth},
 };
 
-use super::{context::Context, health};
+use crate::{context::Context, health};
 
 /// The number of clients evaluated for each hold of the ledger's lock.
 const AT_ONCE: usize = 500;

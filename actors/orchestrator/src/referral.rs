@@ -12,7 +12,7 @@ use protocol::{
     wire::{Answer, Reply, Request},
 };
 
-use super::gate::Gate;
+use crate::gate::Gate;
 
 /// Filters calls before they reach the gate.
 pub struct Referral {

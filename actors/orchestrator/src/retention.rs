@@ -2,28 +2,19 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
     time::Duration,
 };
 
 use control::retention::{History, SignedDates};
-use env::store::StoreError;
 use futures_util::{StreamExt as _, stream};
 use protocol::{
     failure::Failure,
-    format::commit::{CommitBody, CommitObject},
-    ids::{ClientId, Sha256, SnapshotId},
-    limits,
-    names::ObjectPrefix,
+    ids::{ClientId, SnapshotId},
     replicated::{Command, SnapshotRecord},
-    time::UnixMillis,
 };
 
-use super::{
-    context::Context,
-    extents,
-    index::store::{READS_IN_FLIGHT, unanswered},
-    reads::Reads,
+use crate::{
+    commits::read_commit, context::Context, extents, index::store::READS_IN_FLIGHT, reads::Reads, state::SignedFacts,
 };
 
 /// The time for measuring one client. The first snapshot of a series is read whole, as in an attestation.
@@ -122,13 +113,6 @@ pub async fn pin_requests(
     Ok(facts.into_iter().filter(|(_, facts)| facts.requests_pin).map(|(id, _)| id).collect())
 }
 
-/// The statements in a commit object that retention needs.
-#[derive(Debug, Clone, Copy)]
-pub struct SignedFacts {
-    taken_at: UnixMillis,
-    requests_pin: bool,
-}
-
 /// The facts of these snapshots of one client, from the cache or the storage. A lost or damaged commit has none.
 #[env::boxed]
 async fn signed_facts(
@@ -172,31 +156,4 @@ fn forget_dropped_facts(context: &Context, client: &ClientId) {
             known.retain(|id, _| recorded.contains(id));
         }
     });
-}
-
-/// Reads a snapshot's commit from the cache or the storage. Returns `None` if it is lost, damaged, or not the one that
-/// the ledger describes.
-pub async fn read_commit(
-    context: &Context,
-    snapshot: &SnapshotRecord,
-    reads: &Reads,
-) -> Result<Option<Arc<CommitBody>>, Failure> {
-    let body = match reads.cached_commit(context, snapshot).await {
-        Some(body) => Some(body),
-        None => read_stored_commit(context, snapshot).await?.map(Arc::new),
-    };
-    let body = body.filter(|body| body.imported() == snapshot.imported());
-    Ok(body.filter(|body| body.facts(snapshot.commit.object) == snapshot.commit))
-}
-
-/// Downloads a snapshot's commit, and verifies its hash and signature. Returns `None` if it is lost or damaged.
-async fn read_stored_commit(context: &Context, snapshot: &SnapshotRecord) -> Result<Option<CommitBody>, Failure> {
-    let path = ObjectPrefix::Snapshot(snapshot.client).object(snapshot.commit.object).to_string();
-    let bytes = match context.secrets.store(&snapshot.repository)?.get(&path, limits::COMMIT_BYTES_MAX).await {
-        Ok(bytes) if Sha256::of(&bytes) == snapshot.commit.object.hash => bytes,
-        Ok(_) | Err(StoreError::NotFound { .. } | StoreError::TooLong { .. }) => return Ok(None),
-        Err(error) => return Err(unanswered(&error)),
-    };
-    let keys = context.log.ledger().read().commit_keys(&snapshot.client);
-    Ok(CommitObject::open(&bytes, &keys).ok())
 }

@@ -20,7 +20,7 @@ use protocol::{
     record::{Committed, Location, Payload, Record, SecretId, Slot, StorageCredential, Subject},
 };
 
-use super::{marker_check::VerifiedStore, measured_store::MeasuredStore};
+use crate::{marker_check::VerifiedStore, measured_store::MeasuredStore};
 
 /// Decrypts the shared secrets, and caches the storage connections that use them.
 #[derive(Clone)]

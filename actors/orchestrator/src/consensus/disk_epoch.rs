@@ -13,8 +13,10 @@ use protocol::failure::Failure;
 use serde::{Deserialize, Serialize};
 
 use super::Log;
-use crate::{rounds, startup::GENERATION_FILE};
+use crate::rounds;
 
+/// Has the gossip generation, which each start of the node raises.
+pub const GENERATION_FILE: &str = "generation";
 /// The file that is replaced.
 const FILE: &str = "disk-epoch";
 /// Holds a `Record` of it.

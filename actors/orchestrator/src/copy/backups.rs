@@ -2,40 +2,24 @@
 //!
 //! Invariant: nothing is written to a copy that is found to hold a backup of a later incarnation.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
-use control::ledger::backup::Fingerprint;
 use env::ObjectStore as _;
 use protocol::{
     failure::Failure,
     format::ledger::{HEADS, Head},
-    ids::RepositoryId,
     limits,
     names::ObjectName,
-    record::Slot,
 };
 
 use super::Task;
-use crate::{context::Context, index::store::unanswered, marker_check::VerifiedStore};
+use crate::{context::Context, index::store::unanswered, marker_check::VerifiedStore, state::CopyBackup};
 
 /// The number of later heads that are read. Those of another cluster do not count.
 const LATER_HEADS_MAX: usize = 4;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The time for which a round waits for its backup.
 const TIMEOUT: Duration = Duration::from_secs(900);
-
-/// The last ledger backup in each copy. A copy has no entry while the backup that it wanted is being written.
-pub type CopyBackups = BTreeMap<(RepositoryId, Slot), CopyBackup>;
-
-/// The state of a copy's ledger backup.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum CopyBackup {
-    /// A round waits for a new backup.
-    Wanted,
-    /// The backup with this head holds this state.
-    Written(ObjectName, Fingerprint),
-    Failed(String),
-}
 
 /// Fails if this cluster was rebuilt from the copy, which then belongs to the new cluster. Returns the heads there.
 pub async fn check_owner(context: &Context, store: &VerifiedStore) -> Result<Vec<ObjectName>, Failure> {

@@ -29,12 +29,8 @@ use repo::packs::Table;
 use super::{Task, concurrent, store::Content};
 use crate::{
     index::store::READS_IN_FLIGHT,
-    prune::{
-        Activity,
-        census::NamedSnapshot,
-        mark,
-        mark::{Found, Home, Mark, MarkedPack, PackListing, PackSource, Selection, Tree, Walk},
-    },
+    mark::{self, Activity, Found, Home, Mark, MarkedPack, PackListing, PackSource, Selection, Tree, Walk},
+    prune::census::NamedSnapshot,
 };
 
 /// One domain of a copy.

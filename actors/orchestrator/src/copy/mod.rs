@@ -41,8 +41,7 @@ use protocol::{
 
 pub use self::round::LastRound;
 use self::{progress::Progress, store::LocationStore};
-use super::context::Context;
-use crate::consensus::unexpected;
+use crate::{consensus::unexpected, context::Context};
 
 /// The work on one location, under one claim and one version of the storage's record.
 pub struct Task {

@@ -23,10 +23,7 @@ use protocol::{
 use super::{Task, concurrent, store::Content, transfer::Sent};
 use crate::{
     index::{store::Publisher, unindexed},
-    prune::{
-        Activity,
-        mark::{PackListing, PackSource, Selection, Tree, Walk},
-    },
+    mark::{Activity, PackListing, PackSource, Selection, Tree, Walk},
 };
 
 /// The packs of one domain in the primary and a copy.

@@ -27,9 +27,9 @@ use protocol::{
 use super::backups;
 use crate::{
     context::Context,
-    damage::scrub::Scrubber,
     index::store::{DomainStore, with_retries},
     marker_check::{Marker, VerifiedStore},
+    scrubber::Scrubber,
 };
 
 /// The directory of all commits.

@@ -14,8 +14,11 @@ use protocol::{
     replicated::{Command, CopyRequest, CopyStep, cluster_version},
 };
 
-use super::scrub::{Scrubber, Verdict};
-use crate::{context::Context, index::store::DomainStore};
+use crate::{
+    context::Context,
+    index::store::DomainStore,
+    scrubber::{Scrubber, Verdict},
+};
 
 /// Asks the leader to repair each copy in which one of these objects is missing or damaged.
 pub async fn request_repairs(context: &Context, primary: &DomainStore, client: &ClientId, objects: &[ObjectKey]) {

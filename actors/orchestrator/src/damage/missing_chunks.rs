@@ -32,14 +32,15 @@ use protocol::{
 };
 use repo::packs::{RangeCosts, RangeLimits, join_ranges};
 
-use super::node_batches::{self, NODE_COST, NodeBatch, Reach};
+use super::node_batches::{self, NodeBatch, Reach};
 use crate::{
     index::{
         heads::Heads,
         lookup,
         store::{DomainStore, Location},
     },
-    reads::Reads,
+    mark::NODE_COST,
+    reads::{Part, Reads},
 };
 
 /// The number of chunks per index lookup. It is large because each lookup may read much of the index.
@@ -330,13 +331,15 @@ impl<'a> MissingChunkFinder<'a> {
         let whole = node_batches::whole_packs(&mut self.costs(), nodes, node_cost);
         // They leave memory as they arrive.
         self.reads.spend(whole.iter().take(RANGES_IN_FLIGHT).map(|pack| pack.len as usize).sum())?;
-        let spool = |pack: PackRow| self.reads.spooled(self.store, self.store.pack(pack.name), 0..pack.len.into());
+        let spool =
+            |pack: PackRow| self.store.read_spooled(&self.reads, self.store.pack(pack.name), 0..pack.len.into());
         stream::iter(whole).map(spool).buffer_unordered(RANGES_IN_FLIGHT).count().await;
 
         let mut ranges = Vec::new();
         for nodes in nodes.chunk_by(|one, next| one.pack == next.pack) {
             let pack = nodes[0].pack;
-            let is_spooled = self.reads.is_spooled(self.store, self.store.pack(pack.name), 0..pack.len.into());
+            let cache_key = self.store.cache_key(self.store.pack(pack.name), Part::Bytes);
+            let is_spooled = self.reads.is_spooled(cache_key, 0..pack.len.into());
             let limits =
                 RangeLimits { gap: if is_spooled { 0 } else { NODE_COST as u32 }, ..RangeLimits::ORCHESTRATOR };
             ranges.extend(join_ranges(nodes.to_vec(), limits, |home| ((), home.offset, home.len, 0)));
@@ -365,7 +368,7 @@ impl<'a> MissingChunkFinder<'a> {
         let Range { start, end } = extent(&homes);
         let range = u64::from(start)..u64::from(end);
         self.reads.spend((end - start) as usize)?;
-        if let Some(bytes) = self.reads.spooled(self.store, self.store.pack(first.pack.name), range.clone()).await
+        if let Some(bytes) = self.store.read_spooled(&self.reads, self.store.pack(first.pack.name), range.clone()).await
             && let Ok(nodes) = self.open(&homes, start, Some(&bytes))
             && nodes.iter().all(|(_, read)| !matches!(read, Read::Other))
         {

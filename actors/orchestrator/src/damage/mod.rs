@@ -3,7 +3,6 @@
 //!
 //! `client::damage` is the client's side, and `control::damage` holds the resulting set of suspect objects.
 
-pub mod client_reports;
 mod crowds;
 pub mod in_copies;
 pub mod inventory;
@@ -12,4 +11,3 @@ pub mod node_batches;
 pub(crate) mod prefetch;
 pub mod recheck;
 pub mod rescue;
-pub(crate) mod scrub;

@@ -9,7 +9,7 @@ use probe::Limit;
 use protocol::{format::index::PackRow, ids::ChunkId};
 use repo::packs::RangeCosts;
 
-use crate::index::store::Location;
+use crate::{index::store::Location, mark::NODE_COST};
 
 /// The nodes of one index lookup. Their locations take about 20 MB.
 const NODES_PER_LOOKUP: usize = 64 << 10;
@@ -17,9 +17,7 @@ const NODES_PER_LOOKUP: usize = 64 << 10;
 const NODES_PER_BATCH: usize = 1024;
 /// A pack up to this length is read whole, because a small backup has the nodes of all its levels in one such pack.
 const SMALL_PACK_BYTES: u32 = 128 << 10;
-/// The cost of reading one node by its range, as the bytes that could have been downloaded instead.
-pub const NODE_COST: u64 = 16 << 10;
-/// The same in a wide level of a whole tree, whose other levels will need the same packs.
+/// `NODE_COST` in a wide level of a whole tree, whose other levels will need the same packs.
 const NODE_COST_IN_WIDE_TREE: u64 = 256 << 10;
 
 /// The part of a tree that a walk reads.

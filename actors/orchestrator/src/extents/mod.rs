@@ -23,12 +23,14 @@ use protocol::{
 };
 
 use self::difference::{Compared, Erasure, Identity, Tree, Trees, compare};
-use super::{context::Context, index::store::DomainStore, retention::read_commit};
 use crate::{
+    commits::read_commit,
+    context::Context,
     damage::{
         missing_chunks::{Missing, MissingChunkFinder, OnNode},
         node_batches::{NodeBatch, Reach},
     },
+    index::store::DomainStore,
     reads::Reads,
 };
 

@@ -4,39 +4,23 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use control::{Standing, pace::RateWindow};
+use control::Standing;
 use protocol::{
     failure::Failure,
     ids::ClientId,
     replicated::Cause,
-    wire::{Health, ReportProgress, ReportRestores, RunningBackup, RunningRestore},
+    wire::{Health, ReportProgress, ReportRestores, RunningBackup},
 };
 
-use crate::context::Context;
+use crate::{
+    context::Context,
+    state::health::{Backup, Entry},
+};
 
 /// A report counts for this long, which allows for a few lost ones and a failover.
 const LIFETIME: Duration = Duration::from_secs(30);
 /// The number of reports in one call to a peer, which keeps it below 100 kB.
 const AT_ONCE: usize = 1000;
-
-pub(super) type Backups = BTreeMap<ClientId, Entry<Backup>>;
-/// A restore that has ended stays as `None`, so that the other orchestrators learn of its end.
-pub(super) type Restores = BTreeMap<ClientId, Entry<Option<RunningRestore>>>;
-
-pub(super) struct Entry<T> {
-    value: T,
-    /// By the monotonic clock.
-    expires: Duration,
-    /// Whether the other orchestrators still have to get it.
-    is_unsent: bool,
-}
-
-/// A backup and its speed. That is measured here, because the report of a released client has no field for it.
-pub(super) struct Backup {
-    progress: RunningBackup,
-    window: RateWindow,
-    bytes_per_sec: Option<u64>,
-}
 
 /// Records the backups that a client or another orchestrator reports.
 pub fn record(context: &Context, caller: &Standing, call: ReportProgress) -> Result<(), Failure> {
@@ -47,7 +31,7 @@ pub fn record(context: &Context, caller: &Standing, call: ReportProgress) -> Res
             let earlier = backups.remove(&client).filter(|entry| entry.value.progress.started == progress.started);
             let mut window = earlier.map(|entry| entry.value.window).unwrap_or_default();
             let bytes_per_sec = window.measure(now, progress.bytes, progress.waits.is_some());
-            backups.insert(client, Entry::new(Backup { progress, window, bytes_per_sec }, caller, now));
+            backups.insert(client, new_entry(Backup { progress, window, bytes_per_sec }, caller, now));
         }
     });
     Ok(())
@@ -57,7 +41,7 @@ pub fn record(context: &Context, caller: &Standing, call: ReportProgress) -> Res
 pub fn record_restores(context: &Context, caller: &Standing, call: ReportRestores) -> Result<(), Failure> {
     let reports = accepted(context, caller, call.restores)?;
     let now = context.env.clock.monotonic();
-    let entries = reports.into_iter().map(|(client, restore)| (client, Entry::new(restore, caller, now)));
+    let entries = reports.into_iter().map(|(client, restore)| (client, new_entry(restore, caller, now)));
     context.health.restores.write(|restores| restores.extend(entries));
     Ok(())
 }
@@ -76,10 +60,9 @@ fn accepted<T>(
     Ok(reports)
 }
 
-impl<T> Entry<T> {
-    fn new(value: T, caller: &Standing, now: Duration) -> Self {
-        Self { value, expires: now + LIFETIME, is_unsent: caller.client().is_some() }
-    }
+/// A report that has just arrived. Only one that came from the client itself is passed on to the other orchestrators.
+fn new_entry<T>(value: T, caller: &Standing, now: Duration) -> Entry<T> {
+    Entry { value, expires: now + LIFETIME, is_unsent: caller.client().is_some() }
 }
 
 /// The latest report of each client.

@@ -22,6 +22,7 @@ use protocol::{
 use crate::{
     context::Context,
     marker_check::{Marker, VerifiedStore},
+    state::health::Probe,
 };
 
 /// The time between two requests to a bucket that answers, because providers charge for them.
@@ -34,16 +35,6 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 const OUTAGE: Duration = Duration::from_secs(30);
 /// The number of locations that are asked concurrently.
 pub(super) const AT_ONCE: usize = 16;
-
-/// The state of one location. Times are by the monotonic clock.
-#[derive(Clone, Default)]
-pub(super) struct Probe {
-    /// The last answer, which stands during an outage. The lifecycle rule is kept with the store instead.
-    findings: Findings,
-    /// The start of the current outage, and the latest error.
-    outage: Option<(Duration, String)>,
-    asked_at: Option<Duration>,
-}
 
 /// The locations that `refresh` asks.
 #[derive(Clone, Copy)]

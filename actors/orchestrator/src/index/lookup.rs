@@ -189,7 +189,7 @@ async fn spooled_rows<R: Row>(
     reads: &Reads,
 ) -> Result<Option<Vec<R>>, Failure> {
     if let Some(range) = byte_range::<R>(&segment.head, &blocks).filter(|range| segment.part(range).is_none())
-        && let Some(bytes) = reads.spooled(store, store.segment(name), range).await
+        && let Some(bytes) = store.read_spooled(reads, store.segment(name), range).await
         && let Some(rows) = decrypt(&segment.head, &blocks, &bytes)
     {
         return Ok(Some(rows));

@@ -24,7 +24,7 @@ use super::{
     store::{DomainStore, Location, Publisher, READS_IN_FLIGHT, Read, Whole},
     tables::{Table, table},
 };
-use crate::damage::client_reports::Charged;
+use crate::index::suspect_quota::Charged;
 
 /// The number of misdescribed packs tolerated before a whole segment is rejected. An honest client has none.
 const FALSE_PACKS_MAX: usize = 2;

@@ -22,7 +22,7 @@ use super::{
     run_writer::RunWriter,
     store::{DomainStore, Location, Publisher, unanswered},
 };
-use crate::damage::client_reports::Charged;
+use crate::index::suspect_quota::Charged;
 
 /// Packs' tables that are read at the same time: one may have two million rows.
 const TABLES_IN_FLIGHT: usize = 3;

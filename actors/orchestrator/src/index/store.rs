@@ -29,8 +29,8 @@ use protocol::{
 use crate::{
     consensus::{Log, unexpected},
     context::Context,
-    damage::scrub::{TIMEOUT, Verdict},
-    reads::{Key, Part},
+    reads::{Key, Part, Reads},
+    scrubber::{TIMEOUT, Verdict},
 };
 
 /// Tables, heads or blocks that are read at the same time.
@@ -261,6 +261,11 @@ impl DomainStore {
     /// The name under which a part of an object may be cached. None if the object is suspect.
     pub fn cache_key(&self, object: ObjectKey, part: Part) -> Option<Key> {
         Key::of(&self.log().ledger().read(), (self.repository, self.domain), object, part)
+    }
+
+    /// Reads a range through the spool of `reads`. The bytes are not verified, and `None` does not imply damage.
+    pub async fn read_spooled(&self, reads: &Reads, key: ObjectKey, range: Range<u64>) -> Option<Bytes> {
+        reads.spooled(self.cache_key(key, Part::Bytes), range, |range| self.peek(key, range)).await
     }
 
     /// Reads a range without side effects. Any failure gives `None`, which therefore does not imply damage.

@@ -16,10 +16,10 @@ use protocol::{
 };
 use repo::packs::Table;
 
-use super::mark::{Mark, PackSource};
 use crate::{
     context::Context,
     index::store::{DomainStore, Location, Read, Whole, with_retries},
+    mark::{Mark, PackSource},
 };
 
 /// The reason why such a storage is not pruned.

@@ -5,9 +5,8 @@
 //! Invariant: the roots are read linearizably, and the packs are listed after that. A stale listing therefore only
 //! hides candidates or makes a snapshot look broken.
 
-use std::{collections::BTreeSet, ops::Range};
+use std::collections::BTreeSet;
 
-use bytes::Bytes;
 use control::{
     advice::Cure,
     damage::Rescue,
@@ -24,17 +23,14 @@ use protocol::{
     replicated::{ClientUsage, Command, Measurement, PruneOptions, Suspect, Usage},
 };
 
-use super::{
-    Activity,
-    archive::{Archive, is_archive},
-    mark::{Mark, NodeSource, PackListing, PackSource, Tree, Walk, cache_name},
-};
+use super::archive::{Archive, is_archive};
 use crate::{
     context::Context,
     index::{
         lookup,
         store::{DomainStore, READS_IN_FLIGHT, Read, unanswered, with_retries},
     },
+    mark::{Activity, Mark, NodeSource, PackListing, PackSource, Tree, Walk, cache_name},
 };
 
 /// Snapshots that one message names.
@@ -58,33 +54,6 @@ pub struct Census {
     pub vanished: BTreeSet<ObjectName>,
     /// The clients in the order of the mark, each with its newest sequence number.
     clients: Vec<(ClientId, u64)>,
-}
-
-#[env::boxed]
-impl PackSource for DomainStore {
-    async fn read_range(&self, pack: ObjectName, range: Range<u64>) -> Result<Option<Bytes>, Failure> {
-        with_retries(&self.env, || self.part(self.pack(pack), range.clone())).await
-    }
-
-    async fn report_corrupt(&self, pack: ObjectName) {
-        let key = self.pack(pack);
-        if self.suspects_since(&key).is_some() {
-            return;
-        }
-        // A pack that has vanished may have been pruned. The comparison with the index decides about those.
-        if let Ok(Some((suspect, _))) = self.judge(key).await
-            && !suspect.is_missing
-        {
-            report(self, suspect).await;
-        }
-    }
-}
-
-/// Makes an object suspect, so that the leader repairs it from a copy. The mark goes on even if that fails.
-async fn report(store: &DomainStore, suspect: Suspect) {
-    if let Err(failure) = store.mark_suspect(&[suspect]).await {
-        tracing::warn!(%failure, key = %suspect.key, "cannot record damage");
-    }
 }
 
 /// The members whose interrupted backups a run with these options gives up.
@@ -340,7 +309,7 @@ async fn tree(store: &DomainStore, member: &MemberRoots, root: Root) -> Result<O
         Read::Sound(bytes) => bytes,
         Read::Bad { suspect, .. } => {
             if !root.is_forgotten && store.suspects_since(&key).is_none() {
-                report(store, suspect).await;
+                store.try_mark_suspect(suspect).await;
             }
             return Ok(None);
         }

@@ -18,15 +18,14 @@ use protocol::{
     replicated::{PruneOptions, PruneStep},
 };
 
-use super::{
-    Ending, Run, census, check_deletion,
+use super::{Ending, Run, census, check_deletion, strays};
+use crate::{
+    index::{
+        heads::Heads,
+        lookup::seek,
+        store::{unanswered, with_retries},
+    },
     mark::{self, Home, Mark, MarkedPack, Selection, TABLES_IN_FLIGHT},
-    strays,
-};
-use crate::index::{
-    heads::Heads,
-    lookup::seek,
-    store::{unanswered, with_retries},
 };
 
 /// Chunks whose copies are looked up together.

@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 use control::prune::Indexed;
 use protocol::{failure::Failure, ids::ChunkId};
 
-use super::{
-    Run,
+use super::Run;
+use crate::{
+    index::store::Location,
     mark::{self, Home, Mark},
 };
-use crate::index::store::Location;
 
 impl Run<'_> {
     /// Publishes an intact copy of each chunk, from a pack that stays and has at most the given index key.

@@ -3,14 +3,12 @@
 //! Invariant: nothing that an unpurged snapshot or an open lease needs is deleted (I13). Every step can be interrupted
 //! and repeated by another leader. `docs/design/pruning.md` gives the reason for each.
 
-mod activity;
 mod archive;
 pub mod census;
 mod delete;
 mod drop_records;
 mod last_snapshots;
 mod lost_rows;
-pub mod mark;
 mod merging;
 pub mod records;
 mod repack;
@@ -28,12 +26,13 @@ use protocol::{
     replicated::{Applied, Command, PruneOptions, PruneStep},
 };
 
-pub use self::{activity::Activity, archive::is_archive};
-use super::{
+pub use self::archive::is_archive;
+use crate::{
+    consensus::unexpected,
     context::Context,
     index::store::{DomainStore, unanswered},
+    mark::Activity,
 };
-use crate::consensus::unexpected;
 
 /// A run in one repository and domain.
 pub struct Run<'a> {

@@ -24,15 +24,14 @@ use protocol::{
 };
 use repo::packs::RangeLimits;
 
-use super::{
-    Run,
-    census::is_bucket,
+use super::{Run, census::is_bucket};
+use crate::{
+    index::{
+        lookup, new_pack,
+        reindex::publish_rows,
+        store::{Location, Publisher, Read, with_retries},
+    },
     mark::{self, Home, MarkedPack},
-};
-use crate::index::{
-    lookup, new_pack,
-    reindex::publish_rows,
-    store::{Location, Publisher, Read, with_retries},
 };
 
 /// New packs that are filled, hashed or uploaded at the same time.

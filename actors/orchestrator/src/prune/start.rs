@@ -9,8 +9,13 @@ use protocol::{
     replicated::{ForgottenBy, PruneOptions, PruneStep},
 };
 
-use super::{Ending, Run, census, check_deletion, last_snapshots, mark::Selection, repack::Copies, strays};
-use crate::{damage::inventory, reads::Reads, retention};
+use super::{Ending, Run, census, check_deletion, last_snapshots, repack::Copies, strays};
+use crate::{
+    damage::{inventory, rescue},
+    mark::Selection,
+    reads::Reads,
+    retention,
+};
 
 /// The problem of a run that frees nothing because the storage refuses its copies.
 const NO_SPACE: &str = "the storage is too full to repack, and no pack can be deleted without that. Free a little space \
@@ -39,7 +44,7 @@ impl Run<'_> {
         }
 
         // A damaged pack can go only after its intact chunks have another location.
-        context.rescues.wait(context, (store.repository, store.domain)).await;
+        rescue::wait_while_pending(context, (store.repository, store.domain)).await;
         let census = census::first(context, store, self.activity).await?;
         if !census.missing_data.is_empty()
             && let Err(failure) = Box::pin(inventory::check_all(context, store.repository, store.domain)).await

@@ -26,13 +26,13 @@ use protocol::{
     format::commit::{CommitBody, CommitObject},
     ids::{ChunkId, Sha256},
     limits,
-    names::{ObjectKey, ObjectPrefix},
+    names::ObjectPrefix,
     replicated::SnapshotRecord,
 };
 use repo::spool::Spool;
 
 pub use self::cache::{Key, Loaded, Part, ReadCache};
-use crate::{context::Context, index::store::DomainStore};
+use crate::context::Context;
 
 /// The way in which the work for one client reads. Clones have the same share.
 #[derive(Clone)]
@@ -100,19 +100,24 @@ impl Reads {
 
     /// Reads a range through the spool, if there is one. The bytes are not verified, and None says nothing about the
     /// object.
-    pub async fn spooled(&self, store: &DomainStore, object: ObjectKey, range: Range<u64>) -> Option<Bytes> {
+    pub async fn spooled<F: Future<Output = Option<Bytes>>>(
+        &self,
+        key: Option<Key>,
+        range: Range<u64>,
+        fetch: impl Fn(Range<u64>) -> F,
+    ) -> Option<Bytes> {
         let cache = self.cache.as_ref()?;
         let spool = self.spool.get_or_init(|| cache.spool());
-        let key = store.cache_key(object, Part::Bytes)?;
+        let key = key?;
         match spool.get(key, range.clone()) {
             Some(bytes) => Some(bytes),
-            None => Box::pin(cache.read(spool, key, range, |range| store.peek(object, range))).await,
+            None => Box::pin(cache.read(spool, key, range, fetch)).await,
         }
     }
 
     /// Whether `spooled` needs no request for this range.
-    pub fn is_spooled(&self, store: &DomainStore, object: ObjectKey, range: Range<u64>) -> bool {
-        self.spool.get().zip(store.cache_key(object, Part::Bytes)).is_some_and(|(spool, key)| spool.has(key, range))
+    pub fn is_spooled(&self, key: Option<Key>, range: Range<u64>) -> bool {
+        self.spool.get().zip(key).is_some_and(|(spool, key)| spool.has(key, range))
     }
 
     /// A tree node that an earlier turn has read. The bytes are not verified, and say nothing about the storage.

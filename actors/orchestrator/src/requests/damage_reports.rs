@@ -26,10 +26,13 @@ use crate::{
     consensus::unexpected,
     context::Context,
     damage::{
-        client_reports::Charged, in_copies, inventory, inventory::CheckHistory, prefetch::Prefetcher, scrub::Verdict,
+        in_copies,
+        inventory::{self, CheckHistory},
+        prefetch::Prefetcher,
     },
-    index::store::DomainStore,
+    index::{store::DomainStore, suspect_quota::Charged},
     requests::{Busy, Caller, check_repository, checked, not_here_yet},
+    scrubber::Verdict,
 };
 
 /// The limit on concurrent scrubs.

@@ -13,7 +13,7 @@ use protocol::{
 };
 use repo::packs::{RangeLimits, join_ranges};
 
-use crate::prune::mark::PackSource;
+use crate::mark::PackSource;
 
 /// The failed reads after which a pack waits for the next pass. One bad sector takes about ten, and each may hang.
 const FAILED_READS_MAX: u32 = 32;

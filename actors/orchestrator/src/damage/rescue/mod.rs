@@ -7,11 +7,11 @@
 //! (I12). A prune keeps it while a snapshot needs its other chunks, so that a copy can still repair it (I13, I24).
 
 mod intact;
-mod schedule;
 
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
+    time::Duration,
 };
 
 use protocol::{
@@ -22,7 +22,6 @@ use protocol::{
 };
 
 use self::intact::{IntactChunks, read_intact};
-pub use self::schedule::{Damage, Pass, Rescues};
 use super::inventory;
 use crate::{
     context::Context,
@@ -32,7 +31,9 @@ use crate::{
         reindex::publish_rows,
         store::{DomainStore, Publisher, Read, Whole, with_retries},
     },
-    prune::mark::{PackSource as _, download_table},
+    mark::{PackSource as _, download_table},
+    rounds,
+    state::rescues::{Damage, Pass},
 };
 
 /// The packs without a table whose rows one scan of the index collects. It bounds the rows in memory.
@@ -47,6 +48,28 @@ struct Source {
     key: u32,
     /// The chunks that it should hold.
     rows: Vec<Row>,
+}
+
+/// A domain's damage, if a rescue pass is due.
+pub fn due_damage(context: &Context, (repository, domain): (RepositoryId, DomainId)) -> Option<Damage> {
+    let damage = Damage::of(&context.log.ledger().read(), (repository, domain));
+    let has_copies = damage.packs().next().is_some()
+        && context.records.set().read().storage(&repository).is_some_and(|storage| !storage.copies().is_empty());
+    let now = context.env.clock.monotonic();
+    context.rescues.is_due((repository, domain), &damage, has_copies, now).then_some(damage)
+}
+
+/// Whether work that judges a domain's snapshots should wait for a rescue pass.
+pub fn is_pending(context: &Context, domain_key: (RepositoryId, DomainId)) -> bool {
+    let damage = Damage::of(&context.log.ledger().read(), domain_key);
+    context.rescues.is_awaited(domain_key, &damage, context.env.clock.monotonic())
+}
+
+/// Waits until new damage has had its rescue pass, the time for that is over, or this node stops leading.
+pub async fn wait_while_pending(context: &Context, domain_key: (RepositoryId, DomainId)) {
+    while context.log.leads() && is_pending(context, domain_key) {
+        rounds::wait(&*context.env.clock, Duration::from_secs(1)).await;
+    }
 }
 
 /// Rescues the chunks of a domain's damaged packs that have no other usable location. Repeating it stores nothing twice.

@@ -18,7 +18,8 @@ use protocol::{
 use crate::{
     context::Context,
     index::store::DomainStore,
-    prune::{Activity, census, is_archive},
+    mark::Activity,
+    prune::{census, is_archive},
     reads::Reads,
     retention::{history, signed_dates},
 };

@@ -18,10 +18,8 @@ use super::{
     writing::{self, Content, Failed},
 };
 use crate::{
-    context::Context,
-    copy::backups::{CopyBackup, check_owner},
-    index::store::with_retries,
-    marker_check::VerifiedStore,
+    context::Context, copy::backups::check_owner, index::store::with_retries, marker_check::VerifiedStore,
+    state::CopyBackup,
 };
 
 type CopyKey = (RepositoryId, Slot);

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use crate::{
     context::Context,
-    damage::rescue::{Pass, rescue},
+    damage::rescue::{due_damage, rescue},
     rounds,
+    state::rescues::Pass,
 };
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -21,7 +22,7 @@ pub async fn run(context: Context) {
             continue;
         }
         for key in context.stored_domains() {
-            let Some(damage) = context.rescues.due(&context, key) else { continue };
+            let Some(damage) = due_damage(&context, key) else { continue };
             let pass = Box::pin(rescue(&context, key, &damage)).await.unwrap_or_else(|failure| {
                 tracing::warn!(%failure, domain = key.1.short(), "cannot rescue the chunks of damaged packs yet");
                 Pass::Failed

@@ -23,7 +23,10 @@ use super::turns::Turns;
 use crate::{
     consensus::unexpected,
     context::Context,
-    damage::missing_chunks::{Missing, MissingChunkFinder},
+    damage::{
+        missing_chunks::{Missing, MissingChunkFinder},
+        rescue,
+    },
     index::store::{DomainStore, unanswered},
     reads::{ReadCache, Reads},
     rounds,
@@ -124,7 +127,7 @@ impl AttestTurn {
             return Ok(());
         };
         // Until a damaged pack is rescued, its intact chunks would count as missing.
-        let awaits_rescue = || self.context.rescues.is_awaited(&self.context, (*repository, domain));
+        let awaits_rescue = || rescue::is_pending(&self.context, (*repository, domain));
         if awaits_rescue() {
             return Ok(());
         }

@@ -13,7 +13,8 @@ use protocol::{
 
 use crate::{
     context::Context,
-    prune::{Activity, Run, measure},
+    mark::Activity,
+    prune::{Run, measure},
     rounds,
 };
 

@@ -4,6 +4,7 @@
 //!
 //! Invariant: it uses no index and no key that opens data. Its result does not depend on how much of it fits into memory.
 
+mod activity;
 mod cache;
 mod load;
 mod nodes;
@@ -23,8 +24,10 @@ use control::prune::{Pack, Plan, Repacking, Row, Tallies};
 use env::{Env, run_blocking};
 use protocol::{failure::Failure, format::index::PackRow, ids::ChunkId, names::ObjectName};
 
+pub(crate) use self::nodes::NODE_COST;
 use self::partitions::Partitions;
 pub use self::{
+    activity::Activity,
     cache::cache_name,
     load::PackListing,
     nodes::NodeSource,
@@ -33,7 +36,6 @@ pub use self::{
     },
     walk::{Found, Tree, Walk},
 };
-pub use super::Activity;
 
 /// All stored chunks of one domain, and who needs them.
 pub struct Mark {

@@ -22,8 +22,9 @@ use repo::{
 };
 
 use super::{Home, PackSource, Visitor, read_chunks_across};
-use crate::damage::node_batches::NODE_COST;
 
+/// The cost of reading one node by its range, as the bytes that could have been downloaded instead.
+pub const NODE_COST: u64 = 16 << 10;
 /// Whole packs that are downloaded at the same time, which take at most 32 MiB.
 const PACKS_IN_FLIGHT: usize = 4;
 /// A pack is read whole once its ranges have wasted a quarter of its length.

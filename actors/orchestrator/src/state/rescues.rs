@@ -9,15 +9,13 @@ use std::{
     time::Duration,
 };
 
-use control::ledger::Reuse;
+use control::{Ledger, ledger::Reuse};
 use protocol::{
     backoff::Backoff,
     ids::{DomainId, RepositoryId},
     names::{ObjectKey, ObjectPrefix},
     replicated::Suspect,
 };
-
-use crate::{context::Context, rounds};
 
 /// The longest time for which a rescue waits for the attempt to repair a pack from the copies.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(15);
@@ -36,14 +34,14 @@ pub struct Damage(Vec<Suspect>);
 
 impl Damage {
     /// The current damage, without the packs that a prune is about to delete.
-    fn of(context: &Context, (repository, domain): DomainKey) -> Self {
+    pub fn of(ledger: &Ledger, (repository, domain): DomainKey) -> Self {
         let relevant = |reuse: &Reuse| {
             let withdrawn = reuse.pruning().withdrawn();
             let is_shared = |suspect: &&Suspect| !matches!(suspect.key.prefix, ObjectPrefix::Snapshot(_));
             let shared = reuse.suspects().filter(is_shared);
             Self(shared.filter(|suspect| !withdrawn.contains(&suspect.key.name)).copied().collect())
         };
-        context.log.ledger().read().reuse(&repository, &domain).map(relevant).unwrap_or_default()
+        ledger.reuse(&repository, &domain).map(relevant).unwrap_or_default()
     }
 
     /// The packs that are damaged, and not missing.
@@ -128,13 +126,9 @@ impl Rescues {
         access(self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(key).or_default())
     }
 
-    /// A domain's damage, if a pass is due.
-    pub fn due(&self, context: &Context, key: DomainKey) -> Option<Damage> {
-        let damage = Damage::of(context, key);
-        let has_copies = damage.packs().next().is_some()
-            && context.records.set().read().storage(&key.0).is_some_and(|storage| !storage.copies().is_empty());
-        let now = context.env.clock.monotonic();
-        self.with(key, |schedule| schedule.is_due(&damage, has_copies, now)).then_some(damage)
+    /// Whether a pass over this damage should start.
+    pub fn is_due(&self, key: DomainKey, damage: &Damage, has_copies: bool, now: Duration) -> bool {
+        self.with(key, |schedule| schedule.is_due(damage, has_copies, now))
     }
 
     /// Records the end of a pass that began with this damage.
@@ -151,17 +145,9 @@ impl Rescues {
         }
     }
 
-    /// Whether work that judges a domain's snapshots should wait for a pass.
-    pub fn is_awaited(&self, context: &Context, key: DomainKey) -> bool {
-        let damage = Damage::of(context, key);
-        self.with(key, |schedule| schedule.is_awaited(&damage, context.env.clock.monotonic()))
-    }
-
-    /// Waits until new damage has had its rescue pass, `RESCUE_TIMEOUT` has passed, or this node stops leading.
-    pub async fn wait(&self, context: &Context, key: DomainKey) {
-        while context.log.leads() && self.is_awaited(context, key) {
-            rounds::wait(&*context.env.clock, Duration::from_secs(1)).await;
-        }
+    /// Whether this damage is new, and has waited for its pass for less than `RESCUE_TIMEOUT`.
+    pub fn is_awaited(&self, key: DomainKey, damage: &Damage, now: Duration) -> bool {
+        self.with(key, |schedule| schedule.is_awaited(damage, now))
     }
 
     /// Forgets everything, because another leader may change the storage.

@@ -16,26 +16,26 @@ use protocol::{
 };
 use ractor::ActorRef;
 
-use super::{
-    Message, State,
-    address::Address,
+use super::{State, not_naming};
+use crate::{
     configurations::Configurations,
+    consensus::{
+        Log, Opening,
+        disk_epoch::{self, GENERATION_FILE},
+        disk_rollback::{self, Verdict},
+        log_marker::LogMarker,
+    },
     context::{Context, FIRST_INCARNATION},
     enrollment_secrets::EnrollmentSecrets,
     gossip::{self, Gossip},
-    index,
-    jobs::{self, background, ledger_backup, upkeep},
-    not_naming,
+    message::Message,
     records::{Loaded, Records},
     requests::Requests,
+    scrubber::Scrubber,
     secrets::Secrets,
+    state::{address::Address, rescues::Rescues},
+    tasks::{self, background, ledger_backup, upkeep},
 };
-use crate::{
-    consensus::{Log, Opening, disk_epoch, disk_rollback, disk_rollback::Verdict, log_marker::LogMarker},
-    damage::{rescue::Rescues, scrub::Scrubber},
-};
-
-pub const GENERATION_FILE: &str = "generation";
 
 impl State {
     /// Cancels the calls in progress and stops the actors, which closes their databases.
@@ -151,23 +151,23 @@ impl State {
         start("the delivery of changes", Box::pin(upkeep::serve_committed(context.clone()))).await?;
         start("the audit trail", Box::pin(upkeep::commit_audit_entries(context.clone()))).await?;
         start("the maintenance job", Box::pin(upkeep::run(context.clone(), self.gate.clone()))).await?;
-        start("the index publisher", Box::pin(index::run(context.clone()))).await?;
+        start("the index publisher", Box::pin(tasks::index_publisher::run(context.clone()))).await?;
         start("the ledger backup job", Box::pin(ledger_backup::run(context.clone(), report))).await?;
-        start("the attestation job", Box::pin(jobs::attest::run(context.clone(), read_cache.clone()))).await?;
-        start("the rescue job", Box::pin(jobs::rescue::run(context.clone()))).await?;
-        start("the leadership job", Box::pin(jobs::leadership::run(context.clone()))).await?;
+        start("the attestation job", Box::pin(tasks::attest::run(context.clone(), read_cache.clone()))).await?;
+        start("the rescue job", Box::pin(tasks::rescue::run(context.clone()))).await?;
+        start("the leadership job", Box::pin(tasks::leadership::run(context.clone()))).await?;
         start("the disk's epoch", Box::pin(disk_epoch::run(env.clone(), log.clone()))).await?;
-        start("the address job", Box::pin(jobs::address::run(context.clone()))).await?;
-        start("the health checks", Box::pin(jobs::health::run(context.clone()))).await?;
-        start("the alert job", Box::pin(jobs::alerts::run(context.clone(), self.seen.clone()))).await?;
-        start("the weekly report", Box::pin(jobs::weekly_report::run(context.clone()))).await?;
-        start("retention", Box::pin(jobs::retention::run(context.clone(), read_cache))).await?;
-        start("pruning", Box::pin(jobs::prune::run(context.clone()))).await?;
-        start("copying", Box::pin(jobs::copies::run(context.clone()))).await?;
-        start("the audit of pruning", Box::pin(jobs::integrity_check::run(context.clone()))).await?;
-        start("the event log", Box::pin(jobs::events::run(context.clone()))).await?;
-        start("the lifecycle check", Box::pin(jobs::lifecycle::run(context.clone()))).await?;
-        start("the renewal of locks", Box::pin(jobs::locks::run(context.clone()))).await?;
+        start("the address job", Box::pin(tasks::address::run(context.clone()))).await?;
+        start("the health checks", Box::pin(tasks::health::run(context.clone()))).await?;
+        start("the alert job", Box::pin(tasks::alerts::run(context.clone(), self.seen.clone()))).await?;
+        start("the weekly report", Box::pin(tasks::weekly_report::run(context.clone()))).await?;
+        start("retention", Box::pin(tasks::retention::run(context.clone(), read_cache))).await?;
+        start("pruning", Box::pin(tasks::prune::run(context.clone()))).await?;
+        start("copying", Box::pin(tasks::copies::run(context.clone()))).await?;
+        start("the audit of pruning", Box::pin(tasks::integrity_check::run(context.clone()))).await?;
+        start("the event log", Box::pin(tasks::events::run(context.clone()))).await?;
+        start("the lifecycle check", Box::pin(tasks::lifecycle::run(context.clone()))).await?;
+        start("the renewal of locks", Box::pin(tasks::locks::run(context.clone()))).await?;
         if let Some(keyset) = founding {
             let members: BTreeMap<u64, NodeId> =
                 keyset.orchestrators.iter().map(|member| (member.voter, member.id())).collect();

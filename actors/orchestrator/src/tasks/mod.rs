@@ -8,6 +8,7 @@ pub mod copies;
 pub mod enrollment_secrets;
 pub mod events;
 pub mod health;
+pub mod index_publisher;
 pub mod integrity_check;
 pub mod leadership;
 pub mod ledger_backup;

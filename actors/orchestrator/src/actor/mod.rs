@@ -1,0 +1,352 @@
+//! The orchestrator actor: serves the endpoints, handles the adoption, and supervises the components.
+
+mod startup;
+
+use std::{sync::Arc, time::Duration};
+
+use actors_net::{
+    Connections, Endpoint, Handshakes, Meter, Service,
+    identity::Identity,
+    server, small_file,
+    tasks::{Tasks, start_error},
+};
+use control::RecordSet;
+use env::Env;
+use protocol::{failure::Failure, ids::NodeId, record::SignedRecord, wire};
+use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef, SupervisionEvent};
+
+use crate::{
+    audit::Acts,
+    consensus::{
+        Log, disk_epoch,
+        disk_rollback::{self, Verdict},
+    },
+    context::Context,
+    gate::Gate,
+    message::Message,
+    metrics, referral,
+    settings::Settings,
+    tasks,
+};
+
+/// Holds the root's public key and the keyset of the adoption: what a node needs
+/// to know which cluster it belongs to.
+const CLUSTER_FILE: &str = "cluster";
+/// The delay before failed components restart.
+const REOPEN_PAUSE: Duration = Duration::from_secs(1);
+
+/// Whether the node that has this data directory belongs to a cluster.
+pub fn is_adopted(disk: &dyn env::Disk) -> bool {
+    !disk.read(CLUSTER_FILE).is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound)
+}
+
+/// Starts the role: serves on `endpoint` from now on.
+#[env::boxed]
+pub async fn start(
+    env: &Env,
+    identity: &Identity,
+    endpoint: Endpoint,
+    settings: Settings,
+    supervisor: &ActorCell,
+) -> Result<ActorRef<Message>, Failure> {
+    let arguments = Arguments { env: env.clone(), identity: identity.clone(), endpoint, settings };
+    let (actor, _) = Actor::spawn_linked(None, Orchestrator, arguments, supervisor.clone())
+        .await
+        .map_err(|error| Failure::internal(format!("cannot start the orchestrator: {}", start_error(&error))))?;
+    Ok(actor)
+}
+
+struct Orchestrator;
+
+struct Arguments {
+    env: Env,
+    identity: Identity,
+    endpoint: Endpoint,
+    settings: Settings,
+}
+
+struct State {
+    env: Env,
+    identity: Identity,
+    endpoint: Endpoint,
+    settings: Settings,
+    gate: Arc<Gate>,
+    connections: Connections,
+    client_bytes: Arc<Meter>,
+    acts: Acts,
+    seen: tasks::alerts::Seen,
+    membership: Option<wire::Adopt>,
+    /// The log that is open, or being opened: it is stopped before the actors.
+    log: Option<Log>,
+    /// Whether the newest keyset does not name this node.
+    removed: bool,
+    /// Whether the node must not vote with this disk.
+    unfit: bool,
+    /// The server's tasks, which are cancelled on drop.
+    tasks: Tasks,
+}
+
+impl Actor for Orchestrator {
+    type Msg = Message;
+    type State = State;
+    type Arguments = Arguments;
+
+    async fn pre_start(&self, myself: ActorRef<Message>, arguments: Arguments) -> Result<State, ActorProcessingErr> {
+        let Arguments { env, identity, endpoint, settings } = arguments;
+        let handshakes = Handshakes::new(settings.handshakes);
+        let client_bytes = Arc::new(Meter::default());
+        let gate = Arc::new(Gate::new(identity.clone(), &settings, client_bytes.clone(), myself.clone()));
+        let measured = Arc::downgrade(&gate);
+        settings.metrics.set("orchestrator", move |page| {
+            metrics::measure(measured.upgrade().and_then(|gate| gate.context()), page)
+        });
+        let mut state = State {
+            membership: small_file::read(&*env.disk, CLUSTER_FILE)?,
+            env,
+            identity,
+            endpoint: endpoint.clone(),
+            settings,
+            gate: gate.clone(),
+            connections: Connections::default(),
+            client_bytes,
+            acts: Acts::default(),
+            seen: Default::default(),
+            log: None,
+            removed: false,
+            unfit: false,
+            tasks: Tasks::new(),
+        };
+        if state.membership.is_some() {
+            state.open_parts(&myself).await?;
+        }
+        let mut public: Arc<dyn Service> = gate.clone();
+        if let Some(private) = state.settings.for_people.clone() {
+            public = Arc::new(referral::Referral { gate: gate.clone(), to: private.address()? });
+            let handshakes = Handshakes::new(state.settings.handshakes);
+            state.tasks.spawn(server::serve(private, gate, state.connections.clone(), handshakes));
+        }
+        if let Some(tunnels) = state.settings.for_tunnels.clone() {
+            let handshakes = Handshakes::new(state.settings.handshakes);
+            state.tasks.spawn(server::serve(tunnels, public.clone(), state.connections.clone(), handshakes));
+        }
+        state.tasks.spawn(server::serve(endpoint, public, state.connections.clone(), handshakes));
+        Ok(state)
+    }
+
+    async fn handle(
+        &self,
+        myself: ActorRef<Message>,
+        message: Message,
+        state: &mut State,
+    ) -> Result<(), ActorProcessingErr> {
+        match message {
+            Message::Adopt(adopt, is_proved, reply) => {
+                let _ = reply.send(state.adopt(&myself, *adopt, is_proved).await);
+            }
+            Message::Reopen => {
+                if state.log.is_none()
+                    && !state.removed
+                    && !state.unfit
+                    && let Err(failure) = state.open_parts(&myself).await
+                {
+                    tracing::error!(%failure, "cannot open the orchestrator's state; retrying");
+                    state.gate.unfit(format!("{}; the node retries automatically", failure.message));
+                    state.reopen_later(&myself);
+                }
+            }
+            Message::Removed => state.leave(&myself).await,
+            Message::Duplicate(by) => {
+                let why = format!(
+                    "a copy of its data directory is in use: orchestrator {} is connected to another process with \
+                     the same keys. Stop the unwanted process and delete its data directory. If you stop the other \
+                     one, restart this one afterwards",
+                    by.short()
+                );
+                state.stand_aside(&myself, why).await;
+            }
+            Message::Forgotten(why) => {
+                // Persist this, or the node would vote after a restart with no peer there to detect the rollback.
+                disk_rollback::record_rollback(&state.env, &why).map_err(|failure| failure.message)?;
+                let why = match disk_rollback::check(&state.env).map_err(|failure| failure.message)? {
+                    Verdict::Old(why) => why,
+                    _ => why,
+                };
+                state.stand_aside(&myself, why).await;
+            }
+        }
+        Ok(())
+    }
+
+    async fn handle_supervisor_evt(
+        &self,
+        myself: ActorRef<Message>,
+        event: SupervisionEvent,
+        state: &mut State,
+    ) -> Result<(), ActorProcessingErr> {
+        if let SupervisionEvent::ActorFailed(_, reason) = event {
+            tracing::error!(%reason, "a component of the orchestrator failed; restarting the orchestrator from disk");
+            state.close_parts(&myself).await;
+            state.reopen_later(&myself);
+        }
+        Ok(())
+    }
+
+    async fn post_stop(&self, myself: ActorRef<Message>, state: &mut State) -> Result<(), ActorProcessingErr> {
+        if let Some(context) = state.gate.context() {
+            tasks::leadership::resign(&context).await;
+            disk_epoch::renew(&context.env, &context.log).await;
+        }
+        state.close_parts(&myself).await;
+        for endpoint in state.settings.for_people.iter().chain(&state.settings.for_tunnels).chain([&state.endpoint]) {
+            endpoint.close().await;
+        }
+        Ok(())
+    }
+}
+
+impl State {
+    /// Joins the cluster and starts the components. `is_proved` says that the caller has the adoption code, which only
+    /// the first adoption needs. It succeeds without a change if the node already runs in this cluster.
+    async fn adopt(&mut self, myself: &ActorRef<Message>, adopt: wire::Adopt, is_proved: bool) -> Result<(), Failure> {
+        match &self.membership {
+            Some(known) if known.root != adopt.root => {
+                return Err(Failure::denied(
+                    "this node belongs to another cluster: to move it, start it with an empty data directory",
+                ));
+            }
+            Some(_) if self.log.is_some() => return Ok(()),
+            Some(_) if self.unfit => {
+                return Err(Failure::denied(
+                    "this node cannot vote with its current data directory (see its log): start it with an empty \
+                     data directory",
+                ));
+            }
+            Some(_) if !self.removed => {
+                return Err(Failure::retry(
+                    "this node is adopted, but cannot open its state yet: try again, and see its log if this persists",
+                ));
+            }
+            None if !is_proved => {
+                return Err(Failure::denied(
+                    "this is not the code of this node: give the code that it printed at startup",
+                ));
+            }
+            // A cluster that removed this node may take it back as it is.
+            Some(_) | None => {}
+        }
+        self.removed = false;
+        small_file::write(&*self.env.disk, CLUSTER_FILE, &adopt)?;
+        self.membership = Some(adopt);
+        let opened = self.open_parts(myself).await;
+        if opened.is_err() {
+            self.reopen_later(myself);
+        }
+        opened?;
+        if self.removed {
+            return Err(Failure::denied("a newer keyset exists, and it does not list this node"));
+        }
+        if self.unfit {
+            return Err(Failure::denied("this node cannot vote with its current data directory (see its log)"));
+        }
+        Ok(())
+    }
+
+    /// Stops the components, because the newest keyset no longer lists this node.
+    async fn leave(&mut self, myself: &ActorRef<Message>) {
+        tracing::error!(
+            data_dir = self.env.disk.location(),
+            "this orchestrator was removed from the cluster: stop it. It can join again with an empty data directory"
+        );
+        self.removed = true;
+        self.close_parts(myself).await;
+    }
+
+    /// Stops the components, because this voter may have lost its Raft promises. The node stays up to report that.
+    async fn stand_aside(&mut self, myself: &ActorRef<Message>, why: String) {
+        tracing::error!("{why}");
+        self.unfit = true;
+        self.gate.unfit(why);
+        self.close_parts(myself).await;
+    }
+
+    /// Notifies this actor if another voter detects a disk rollback. Once that is ruled out, marks the disk as current.
+    fn watch_memory(&self, myself: &ActorRef<Message>, log: &Log) {
+        let env = self.env.clone();
+        let mut rollback_suspected = log.rollback_suspected();
+        if *rollback_suspected.borrow() {
+            tracing::warn!(
+                "the files in the data directory were changed by another program; this node will rejoin Raft after \
+                 all other orchestrators have confirmed that its disk was not rolled back"
+            );
+            self.tasks.spawn(async move {
+                if rollback_suspected.wait_for(|rollback_suspected| !*rollback_suspected).await.is_ok() {
+                    match disk_rollback::settle(&env) {
+                        Ok(()) => tracing::info!("the other orchestrators confirmed that this disk is up to date"),
+                        Err(failure) => tracing::warn!(
+                            %failure,
+                            "cannot record the rollback check; it will run again at the next start"
+                        ),
+                    }
+                }
+            });
+        }
+        let myself = myself.clone();
+        let mut verdict = log.verdict();
+        self.tasks.spawn(async move {
+            if let Ok(why) = verdict.wait_for(Option::is_some).await
+                && let Some(why) = &*why
+            {
+                let _ = myself.cast(Message::Forgotten(why.clone()));
+            }
+        });
+    }
+
+    /// Tells this actor when another orchestrator refuses this process as a duplicate.
+    fn watch_duplicate(&self, myself: &ActorRef<Message>, context: &Context) {
+        let myself = myself.clone();
+        let mut refused_by = context.peers.refused_by();
+        self.tasks.spawn(async move {
+            if let Ok(Some(by)) = refused_by.wait_for(Option::is_some).await.map(|by| *by) {
+                let _ = myself.cast(Message::Duplicate(by));
+            }
+        });
+    }
+
+    /// Tells this actor when a keyset comes that does not name this node.
+    fn watch_roster(&self, myself: &ActorRef<Message>, context: &Context) {
+        let myself = myself.clone();
+        let gate = self.gate.clone();
+        let mut changes = context.records.changes();
+        let me = context.me;
+        let set = context.records.set().clone();
+        self.tasks.spawn(async move {
+            loop {
+                let keyset = not_naming(&set.read(), me);
+                if let Some(keyset) = keyset {
+                    gate.removed(keyset);
+                    let _ = myself.cast(Message::Removed);
+                    return;
+                }
+                if changes.changed().await.is_err() {
+                    return;
+                }
+            }
+        });
+    }
+
+    fn reopen_later(&self, myself: &ActorRef<Message>) {
+        let clock = self.env.clock.clone();
+        let myself = myself.clone();
+        self.tasks.spawn(async move {
+            clock.sleep(REOPEN_PAUSE).await;
+            let _ = myself.cast(Message::Reopen);
+        });
+    }
+}
+
+/// The newest keyset, if it does not name this node.
+fn not_naming(records: &RecordSet, me: NodeId) -> Option<SignedRecord> {
+    let (_, keyset) = records.keyset()?;
+    let named = keyset.orchestrators.iter().any(|orchestrator| orchestrator.id() == me);
+    if named { None } else { records.keyset_record().map(|record| record.signed().clone()) }
+}

@@ -1,0 +1,31 @@
+//! What this orchestrator knows about its own address.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, PoisonError},
+};
+
+use protocol::ids::NodeId;
+
+/// This node's configured and observed addresses. Clones share them.
+#[derive(Debug, Clone, Default)]
+pub struct Address {
+    /// The configured address.
+    pub named: Option<String>,
+    /// The address at which each peer reports reaching this node.
+    sightings: Arc<Mutex<BTreeMap<NodeId, String>>>,
+}
+
+impl Address {
+    /// Starts with only the configured address.
+    pub fn new(named: Option<String>) -> Self {
+        Self { named, sightings: Arc::default() }
+    }
+
+    /// Records where a peer reaches this node, and returns the reports of all peers.
+    pub fn note(&self, by: NodeId, at: &str) -> BTreeMap<NodeId, String> {
+        let mut sightings = self.sightings.lock().unwrap_or_else(PoisonError::into_inner);
+        sightings.insert(by, at.to_owned());
+        sightings.clone()
+    }
+}

@@ -1,0 +1,48 @@
+//! The in-memory state that requests and tasks share through `Context`. It is all safe to lose.
+//!
+//! The code that fills and reads it needs a `Context`, and so lives in the modules above.
+
+pub mod address;
+pub mod health;
+pub mod rescues;
+
+use std::collections::BTreeMap;
+
+use actors_net::shared::Shared;
+use control::ledger::backup::Fingerprint;
+use protocol::{
+    ids::RepositoryId,
+    names::ObjectName,
+    record::{Slot, Target},
+    time::UnixMillis,
+};
+
+/// The last ledger backup in each copy. A copy has no entry while the backup that it wanted is being written.
+pub type CopyBackups = BTreeMap<(RepositoryId, Slot), CopyBackup>;
+
+/// The state of a copy's ledger backup.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum CopyBackup {
+    /// A round waits for a new backup.
+    Wanted,
+    /// The backup with this head holds this state.
+    Written(ObjectName, Fingerprint),
+    Failed(String),
+}
+
+/// The targets whose last message from this node reached only some recipients, by name, each with the reason.
+#[derive(Clone)]
+pub struct Rejections(pub Shared<BTreeMap<String, (Target, String)>>);
+
+impl Default for Rejections {
+    fn default() -> Self {
+        Self(Shared::new(BTreeMap::new()))
+    }
+}
+
+/// The statements in a commit object that retention needs.
+#[derive(Debug, Clone, Copy)]
+pub struct SignedFacts {
+    pub taken_at: UnixMillis,
+    pub requests_pin: bool,
+}

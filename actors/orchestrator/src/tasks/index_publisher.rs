@@ -1,0 +1,238 @@
+//! The leader's task that publishes and merges index segments, and checks suspect and missing objects.
+//!
+//! Pending work is in the ledger (`control::index::publishing`), so the next leader resumes it. Segments that a dead
+//! leader wrote but did not publish are garbage under an ended claim.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Mutex, PoisonError},
+    time::Duration,
+};
+
+use control::{
+    index::{
+        deferred::{Deferred, Piece},
+        publishing::{self, Chore},
+    },
+    ledger::Reuse,
+};
+use probe::Point;
+use protocol::{
+    backoff::Backoff,
+    failure::{Code, Failure},
+    ids::{ClientId, DomainId, LeaseId, RepositoryId},
+    limits,
+    names::ObjectName,
+};
+
+use crate::{
+    context::Context,
+    damage::{
+        inventory,
+        recheck::{Reread, clear_intact, clear_reappeared},
+    },
+    index::{
+        heads::Heads,
+        merge, own_segments,
+        read_retries::Round,
+        reindex, repair,
+        store::{DomainStore, Publisher},
+        suspect_quota::Charged,
+    },
+    rounds,
+};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// The interval between checks for suspect objects that have returned. Each backup also triggers one.
+const REVIEW_INTERVAL: Duration = Duration::from_secs(60);
+/// The interval between rereads of a damaged object.
+const REREAD_INTERVAL: Duration = Duration::from_secs(3600);
+/// The interval between full comparisons of the index with the storage's listing.
+const COMPARISON_INTERVAL: Duration = Duration::from_secs(24 * 3600);
+/// The delay before an incomplete comparison is retried.
+const COMPARISON_AGAIN: Duration = Duration::from_secs(3600);
+/// The cap on exponential backoff after a domain-wide failure.
+const REST_MAX: Duration = Duration::from_secs(600);
+/// Pieces of work in one domain before the next has its turn.
+const CHORES_PER_TURN: usize = 16;
+
+/// Clients' segments that wait to be published.
+type Waiting = BTreeSet<(ClientId, ObjectName)>;
+
+/// Runs the publisher.
+pub async fn run(context: Context) {
+    let work = Work { context, memory: Mutex::default(), heads: Heads::default() };
+    loop {
+        if work.context.log.leads() {
+            work.round().await;
+        }
+        let is_late = probe::buggify(Point::PublisherSleeps);
+        rounds::wait(&*work.context.env.clock, if is_late { 6 * INTERVAL } else { INTERVAL }).await;
+    }
+}
+
+/// The publisher's in-memory state, which is safe to lose.
+#[derive(Default)]
+struct Memory {
+    /// The deadline and length of each failed domain's backoff.
+    rests: BTreeMap<(RepositoryId, DomainId), (Duration, Duration)>,
+    aside: Deferred,
+    charged: Charged,
+    /// The time of the next check of suspect objects.
+    review_at: BTreeMap<(RepositoryId, DomainId), Duration>,
+    /// The time of the next reread of damaged objects.
+    reread_at: BTreeMap<(RepositoryId, DomainId), Duration>,
+    /// The request for a new index for which all damaged objects were read, so that a retry does not read them again.
+    reread_for: BTreeMap<(RepositoryId, DomainId), LeaseId>,
+    /// The time of the next full comparison.
+    compare_at: BTreeMap<(RepositoryId, DomainId), Duration>,
+}
+
+struct Work {
+    context: Context,
+    memory: Mutex<Memory>,
+    /// The heads of published segments among strangers, in whose filters each publication looks for common chunks.
+    heads: Heads,
+}
+
+impl Work {
+    fn memory<R>(&self, access: impl FnOnce(&mut Memory) -> R) -> R {
+        access(&mut self.memory.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Gives a turn to each domain that is not backing off after a failure.
+    async fn round(&self) {
+        for domain_key in self.context.stored_domains() {
+            let now = || self.context.env.clock.monotonic();
+            if self.memory(|memory| memory.rests.get(&domain_key).is_some_and(|(until, _)| *until > now())) {
+                continue;
+            }
+            let Err(failure) = self.turn(domain_key.0, domain_key.1).await else {
+                self.memory(|memory| memory.rests.remove(&domain_key));
+                continue;
+            };
+            tracing::warn!(%failure, domain = domain_key.1.short(), "cannot publish index segments");
+            self.memory(|memory| match failure.code {
+                // The next turn takes a new claim.
+                Code::Fenced => {}
+                // The storage or the log rejects writes. Back off, because each attempt wastes many reads.
+                _ => {
+                    let previous = memory.rests.get(&domain_key).map_or(Duration::ZERO, |(_, pause)| *pause);
+                    let pause = Backoff::new(INTERVAL, REST_MAX).after(previous);
+                    memory.rests.insert(domain_key, (now() + pause, pause));
+                }
+            });
+        }
+    }
+
+    /// Runs one domain's due checks of suspect and missing objects, and then rebuilds, publishes and merges its index.
+    async fn turn(&self, repository: RepositoryId, domain: DomainId) -> Result<(), Failure> {
+        let domain_key = (repository, domain);
+        let now = self.context.env.clock.monotonic();
+        let is_due = |at: &BTreeMap<_, Duration>| at.get(&domain_key).is_none_or(|at| *at <= now);
+        if self.memory(|memory| is_due(&memory.review_at)) {
+            self.memory(|memory| memory.review_at.insert(domain_key, now + REVIEW_INTERVAL));
+            let turn = (now.as_secs() / REVIEW_INTERVAL.as_secs()) as usize;
+            clear_reappeared(&DomainStore::open(&self.context, repository, domain)?, Some(turn)).await?;
+        }
+        if self.memory(|memory| is_due(&memory.reread_at)) {
+            self.memory(|memory| memory.reread_at.insert(domain_key, now + REREAD_INTERVAL));
+            clear_intact(&DomainStore::open(&self.context, repository, domain)?, Reread::Sample).await?;
+        }
+        if self.memory(|memory| is_due(&memory.compare_at)) || probe::buggify(Point::ComparisonEarly) {
+            self.memory(|memory| memory.compare_at.insert(domain_key, now + COMPARISON_AGAIN));
+            inventory::check_all(&self.context, repository, domain).await?;
+            self.memory(|memory| memory.compare_at.insert(domain_key, now + COMPARISON_INTERVAL));
+        }
+        // Even if this fails, the chores merge what it has published, so that the next attempt has room.
+        let reindexed = self.reindex(repository, domain).await;
+        self.chores(repository, domain).await.and(reindexed)
+    }
+
+    async fn reindex(&self, repository: RepositoryId, domain: DomainId) -> Result<(), Failure> {
+        if !self.context.log.ledger().read().reuse(&repository, &domain).is_some_and(Reuse::needs_reindex) {
+            return Ok(());
+        }
+        let store = DomainStore::open(&self.context, repository, domain)?;
+        // An admin asks for this after an undelete. Until the next hourly reread, whole snapshots would count as damaged.
+        let domain_key = (repository, domain);
+        if let Some(request) = store.reuse(|reuse| reuse.pruning().reindex()).flatten()
+            && self.memory(|memory| memory.reread_for.get(&domain_key) != Some(&request))
+        {
+            Box::pin(clear_intact(&store, Reread::All)).await?;
+            self.memory(|memory| memory.reread_for.insert(domain_key, request));
+        }
+        let _publishing = self.context.publishing.lock().await;
+        reindex::reindex(&self.context, &Publisher::open(&self.context, repository, domain).await?).await
+    }
+
+    /// Publishes, merges or repairs segments until nothing is left to do, at most `CHORES_PER_TURN` times.
+    async fn chores(&self, repository: RepositoryId, domain: DomainId) -> Result<(), Failure> {
+        let waiting = {
+            let ledger = self.context.log.ledger().read();
+            ledger.reuse(&repository, &domain).and_then(few_waiting).cloned()
+        };
+        for _ in 0..CHORES_PER_TURN {
+            if probe::buggify(Point::PublisherRests) {
+                return Ok(());
+            }
+            let _publishing = self.context.publishing.lock().await;
+            let Some(chore) = self.next(&repository, &domain, waiting.as_ref()) else { return Ok(()) };
+            let store = Publisher::open(&self.context, repository, domain).await?;
+            let mut round = Round::new(&store);
+            let done = self.carry_out(chore, &store, &mut round).await;
+            self.memory(|memory| memory.aside.extend(round.aside));
+            done?;
+        }
+        Ok(())
+    }
+
+    async fn carry_out(&self, chore: Chore, store: &Publisher, round: &mut Round<'_>) -> Result<(), Failure> {
+        let mut charged = self.memory(|memory| memory.charged.clone());
+        let done = match chore {
+            Chore::Publish { scope, own } => {
+                Box::pin(own_segments::publish(store, scope.is_some(), own, &mut charged, round, &self.heads)).await
+            }
+            Chore::Merge { scope, runs } => {
+                let first = runs.iter().flatten().next().copied();
+                match (merge::merge(store, scope, runs).await, first) {
+                    (Err(failure), Some(first)) => round.failed(Piece::Runs(first), failure).await.map(drop),
+                    _ => Ok(()),
+                }
+            }
+            Chore::Repair { scope, lost } => repair::repair(store, scope, lost, &mut charged, round).await,
+        };
+        self.memory(|memory| memory.charged = charged);
+        done
+    }
+
+    /// Chooses the next chore, or `None` if there is none. Segments that were not `waiting` when the turn began are
+    /// left to the next one. A steady stream of backups then makes one publication in each round, and leaves time for
+    /// merges.
+    fn next(&self, repository: &RepositoryId, domain: &DomainId, waiting: Option<&Waiting>) -> Option<Chore> {
+        let trust = self.context.records.set().read().domain(domain)?.trust;
+        let ledger = self.context.log.ledger().read();
+        let reuse = ledger.reuse(repository, domain)?;
+        let now = self.context.env.clock.monotonic();
+        let mut aside = self.memory(|memory| {
+            memory.aside.forget(now);
+            memory.aside.clone()
+        });
+        if let Some((present, earlier)) = few_waiting(reuse).zip(waiting) {
+            for (client, name) in present.difference(earlier) {
+                aside.never(Piece::Own(*client, *name));
+            }
+        }
+        let mut chore = publishing::next(reuse, trust, &aside, now)?;
+        if let Chore::Publish { scope: Some(client), own } = &mut chore {
+            own.extend(publishing::of_other_members(reuse, client, &aside, now));
+            own.truncate(limits::PUBLISH_OWN_MAX);
+        }
+        Some(chore)
+    }
+}
+
+/// The segments that wait to be published, unless there are more than one turn can take.
+fn few_waiting(reuse: &Reuse) -> Option<&Waiting> {
+    Some(reuse.own()).filter(|own| own.len() <= CHORES_PER_TURN * limits::PUBLISH_OWN_MAX)
+}
