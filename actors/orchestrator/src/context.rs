@@ -1,6 +1,6 @@
 //! The state that the components of an adopted orchestrator share.
 //!
-//! Requests and jobs depend on this module, and never on each other.
+//! Requests and tasks depend on this module, and never on each other.
 
 use std::{
     collections::BTreeMap,

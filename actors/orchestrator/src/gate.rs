@@ -67,18 +67,18 @@ impl Gate {
         // The registry outlives this role, and must not keep its databases open.
         let watched = Arc::downgrade(&state);
         settings.metrics.set_readiness(move || watched.upgrade().ok_or("it is restarting")?.check_serves_clients());
-        let levels = settings.cluster_versions;
+        let versions = settings.cluster_versions;
         let code = settings.code.clone();
-        Self { identity, versions: levels, code, state, metrics: settings.metrics.clone(), client_bytes, actor }
+        Self { identity, versions, code, state, metrics: settings.metrics.clone(), client_bytes, actor }
     }
 
     /// Starts forwarding calls.
     pub fn open(&self, requests: Requests) {
-        let visits = Arc::new(Semaphore::new(CALLS_MAX as usize));
+        let calls = Arc::new(Semaphore::new(CALLS_MAX as usize));
         let measured = Calls::new(requests.context.env.clock.clone());
         let reported = measured.clone();
         self.metrics.set("requests", move |page| metrics::requests(&reported, page));
-        let open = Open { requests, ended: watch::Sender::new(false), calls: visits, measured };
+        let open = Open { requests, ended: watch::Sender::new(false), calls, measured };
         self.state.removed_by.write(|keyset| *keyset = None);
         self.state.unfit.write(|unfit| *unfit = None);
         self.state.open.write(|now| *now = Some(open));
@@ -96,11 +96,11 @@ impl Gate {
 
     /// Stops forwarding, cancels the calls in progress and waits for them to end.
     pub async fn close(&self) {
-        let Some(Open { requests, ended, calls: visits, .. }) = self.state.open.write(Option::take) else { return };
+        let Some(Open { requests, ended, calls, .. }) = self.state.open.write(Option::take) else { return };
         drop(requests);
         ended.send_replace(true);
         // It fails only if the semaphore is closed, which nobody does.
-        let _ = visits.acquire_many(CALLS_MAX).await;
+        let _ = calls.acquire_many(CALLS_MAX).await;
     }
 
     /// The handlers' context, if the gate is open.
@@ -149,10 +149,10 @@ impl Gate {
     async fn forward(&self, incoming: Incoming) -> Answer {
         let not_ready =
             || Failure::retry(format!("node {} is not ready: {}", self.identity.node(), self.state.readiness().1));
-        let Some(Open { requests, ended, calls: visits, measured }) = self.state.open.read().clone() else {
+        let Some(Open { requests, ended, calls, measured }) = self.state.open.read().clone() else {
             return Err(not_ready());
         };
-        let Ok(_visit) = visits.acquire().await else { return Err(not_ready()) };
+        let Ok(_permit) = calls.acquire().await else { return Err(not_ready()) };
         // Rebinding makes `requests` drop before the permit, so that `close` returns only after it is released.
         let requests = requests;
         let mut ended = ended.subscribe();

@@ -1,7 +1,7 @@
 //! The orchestrator role.
 //!
 //! Before adoption, a node answers only `Hello`, `GetVersions`, `GetReferral`, `Adopt` and `Inspect`. Afterwards it
-//! starts its components: records, log, gossip and jobs. A keyset that no longer names the node stops them.
+//! starts its components: records, log, gossip and tasks. A keyset that no longer names the node stops them.
 //!
 //! Invariant: all components run, or none. If one actor fails, all stop, pending calls are cancelled, and all restart
 //! from disk. Callers get `Retry` in the meantime.

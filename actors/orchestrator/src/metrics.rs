@@ -11,7 +11,7 @@ use protocol::{
 
 use crate::{context::Context, health};
 
-/// The number of clients evaluated for each hold of the ledger's lock.
+/// The number of clients evaluated before the ledger's lock is released.
 const AT_ONCE: usize = 500;
 
 const REQUESTS: CallMetrics = CallMetrics {
@@ -182,9 +182,9 @@ fn storage(storage: &StorageHealth, page: &mut Page) {
     let labels = [("storage", &*storage.name)];
     let space = storage.space;
     let help = "Space that the storage has for backups, as measured or as stated by an admin.";
-    page.gauge("storage_capacity_bytes", help, &labels, space.map(|it| it.capacity));
-    page.gauge("storage_free_bytes", "Space that is left for backups.", &labels, space.map(|it| it.free));
-    let left = space.and_then(|it| it.days_left()).map(|days| days.saturating_mul(86_400));
+    page.gauge("storage_capacity_bytes", help, &labels, space.map(|space| space.capacity));
+    page.gauge("storage_free_bytes", "Space that is left for backups.", &labels, space.map(|space| space.free));
+    let left = space.and_then(|space| space.days_left()).map(|days| days.saturating_mul(86_400));
     page.gauge("storage_full_in_seconds", "Time until the storage is full, at its recent growth.", &labels, left);
     for (copy, complete) in &storage.copies {
         let labels = [labels[0], ("copy", copy.as_str())];
@@ -193,11 +193,17 @@ fn storage(storage: &StorageHealth, page: &mut Page) {
         let about = format!("{}/{copy}", storage.name);
         let is_failing =
             storage.issues.iter().any(|(name, issue)| *name == about && issue.kind == IssueKind::CopyFailing);
-        let until = complete.or(shortfall.map(|it| it.complete_until)).or(is_failing.then_some(UnixMillis(0)));
+        let until =
+            complete.or(shortfall.map(|shortfall| shortfall.complete_until)).or(is_failing.then_some(UnixMillis(0)));
         let help = "Time before which the copy has all backups; normally the start of its last round.";
         page.time("copy_complete_timestamp_seconds", help, &labels, until);
         let help = "Number of snapshots from before the copy's last round that it cannot restore.";
-        page.gauge("copy_incomplete_snapshots", help, &labels, Some(shortfall.map_or(0, |it| it.snapshots)));
+        page.gauge(
+            "copy_incomplete_snapshots",
+            help,
+            &labels,
+            Some(shortfall.map_or(0, |shortfall| shortfall.snapshots)),
+        );
     }
 }
 
@@ -209,37 +215,46 @@ fn usage(context: &Context, page: &mut Page) {
         let Some((storage, domain)) = records.storage(repository).zip(records.domain(domain)) else { continue };
         let labels = [("storage", &*storage.name), ("domain", &*domain.name)];
         let usage = reuse.usage();
-        page.time("usage_timestamp_seconds", "Time of the last usage measurement.", &labels, usage.map(|it| it.at));
+        page.time(
+            "usage_timestamp_seconds",
+            "Time of the last usage measurement.",
+            &labels,
+            usage.map(|usage| usage.at),
+        );
         for (name, help, value) in [
-            ("usage_stored_bytes", "Total size of all packs and index segments.", usage.map(|it| it.stored)),
-            ("usage_live_bytes", "Size of the data that snapshots need, after deduplication.", usage.map(|it| it.live)),
+            ("usage_stored_bytes", "Total size of all packs and index segments.", usage.map(|usage| usage.stored)),
+            (
+                "usage_live_bytes",
+                "Size of the data that snapshots need, after deduplication.",
+                usage.map(|usage| usage.live),
+            ),
             (
                 "usage_referenced_bytes",
                 "Size of the data that snapshots need, before deduplication.",
-                usage.map(|it| it.referenced),
+                usage.map(|usage| usage.referenced),
             ),
             (
                 "usage_forgotten_bytes",
                 "Size of the data that only forgotten snapshots need.",
-                usage.map(|it| it.forgotten),
+                usage.map(|usage| usage.forgotten),
             ),
-            ("usage_freeable_bytes", "Space that the next prune run will free.", usage.map(|it| it.freeable)),
+            ("usage_freeable_bytes", "Space that the next prune run will free.", usage.map(|usage| usage.freeable)),
         ] {
             page.gauge(name, help, &labels, value);
         }
         let last = reuse.pruning().last();
-        page.time("prune_last_timestamp_seconds", "End time of the last prune run.", &labels, last.map(|it| it.at));
+        page.time("prune_last_timestamp_seconds", "End time of the last prune run.", &labels, last.map(|run| run.at));
         page.gauge(
             "prune_last_freed_bytes",
             "Space that the last prune run freed.",
             &labels,
-            last.map(|it| it.totals.bytes_freed()),
+            last.map(|run| run.totals.bytes_freed()),
         );
         page.gauge(
             "prune_last_failed",
             "1 if the last prune run stopped early, otherwise 0.",
             &labels,
-            last.map(|it| it.problem.is_some().into()),
+            last.map(|run| run.problem.is_some().into()),
         );
     }
 }

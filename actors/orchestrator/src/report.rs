@@ -46,7 +46,7 @@ pub async fn page(context: &Context, call: &GetReport) -> Result<FleetReport, Fa
 fn cluster_issues(context: &Context) -> Vec<Condition> {
     let open: BTreeMap<_, _> = {
         let ledger = context.log.ledger().read();
-        let open = ledger.alerts(None).filter(|(_, it)| it.condition.client.is_none() && it.over.is_none());
+        let open = ledger.alerts(None).filter(|(_, alert)| alert.condition.client.is_none() && alert.over.is_none());
         open.map(|(key, alert)| (*key, alert.condition.clone())).collect()
     };
     context.health.issues.read().alerted(&open, context.env.clock.monotonic())

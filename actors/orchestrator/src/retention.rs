@@ -80,8 +80,10 @@ pub async fn apply(context: &Context, client: &ClientId, reads: &Reads) -> Resul
 
 /// The signed dates that an evaluation needs. Without rules it needs none.
 pub async fn judged_dates(context: &Context, history: &History, reads: &Reads) -> Result<SignedDates, Failure> {
-    let judged = history.judged().filter(|_| !history.keep.is_off());
-    let snapshots: Vec<SnapshotRecord> = judged.map(|(snapshot, _)| snapshot.clone()).collect();
+    let mut snapshots = Vec::new();
+    if !history.keep.is_off() {
+        snapshots.extend(history.judged().map(|(snapshot, _)| snapshot.clone()));
+    }
     signed_dates(context, &history.client, snapshots, reads).await
 }
 

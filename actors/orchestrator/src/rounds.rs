@@ -1,6 +1,6 @@
-//! The pause between two rounds, or runs, of a periodic job.
+//! The delay between two rounds, or runs, of a periodic task.
 //!
-//! Pauses end on whole seconds of the monotonic clock, so an idle orchestrator wakes once for all of its jobs.
+//! Delays end on whole seconds of the monotonic clock, so an idle orchestrator wakes once for all of its tasks.
 
 use std::time::Duration;
 

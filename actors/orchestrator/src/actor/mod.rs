@@ -144,11 +144,8 @@ impl Actor for Orchestrator {
                 let _ = reply.send(state.adopt(&myself, *adopt, is_proved).await);
             }
             Message::Reopen => {
-                if state.log.is_none()
-                    && !state.removed
-                    && !state.unfit
-                    && let Err(failure) = state.open_parts(&myself).await
-                {
+                let should_open = state.log.is_none() && !state.removed && !state.unfit;
+                if should_open && let Err(failure) = state.open_parts(&myself).await {
                     tracing::error!(%failure, "cannot open the orchestrator's state; retrying");
                     state.gate.unfit(format!("{}; the node retries automatically", failure.message));
                     state.reopen_later(&myself);

@@ -57,7 +57,7 @@ impl State {
         opened
     }
 
-    /// Opens the records and the Raft log, starts the background jobs, and begins to answer calls. It returns `Ok`
+    /// Opens the records and the Raft log, starts the background tasks, and begins to answer calls. It returns `Ok`
     /// without doing all of that if the disk is unsafe to vote with, or if this node was removed from the cluster.
     async fn try_open_parts(&mut self, myself: &ActorRef<Message>) -> Result<(), Failure> {
         let adoption = self.membership.clone().ok_or_else(|| Failure::internal("this node has not been adopted"))?;
@@ -81,8 +81,8 @@ impl State {
             _ => None,
         };
         records.insert(vec![keyset.clone()]).await?;
-        let other = not_naming(&records.set().read(), me);
-        if let Some(keyset) = other {
+        let removing_keyset = not_naming(&records.set().read(), me);
+        if let Some(keyset) = removing_keyset {
             self.gate.removed(keyset);
             self.leave(myself).await;
             return Ok(());

@@ -65,6 +65,7 @@ pub fn check(env: &Env) -> Result<Verdict, Failure> {
         return Ok(Verdict::Old(format!("{why}. The data directory {directory} can no longer be used: {REMEDY}")));
     }
     let now = marker(env)?;
+    // A disk that has never held a Raft log has made no promise that a rollback could undo.
     let kept = if log_marker::is_noted(env)? { small_file::read::<Kept>(&*env.disk, MARKER_FILE)? } else { None };
     let has_ctime_changed = kept.as_ref().is_some_and(|kept| kept.changed_ns != now.changed_ns);
     match kept.and_then(|kept| kept.differs_from(&now)) {

@@ -22,10 +22,15 @@ impl Core {
     pub(super) async fn until_replaced(&self, voter: u64, node: NodeId) {
         loop {
             self.env.clock.sleep(POLL_INTERVAL).await;
-            match self.leader().filter(|_| self.peers.is_silent(node)) {
-                Some((current, _)) if current != voter => return,
-                Some(_) if self.reaches_majority() => self.elect_after_lease().await,
-                _ => {}
+            let Some((current_leader, _)) = self.leader() else { continue };
+            if !self.peers.is_silent(node) {
+                continue;
+            }
+            if current_leader != voter {
+                return;
+            }
+            if self.reaches_majority() {
+                self.elect_after_lease().await;
             }
         }
     }
@@ -35,10 +40,10 @@ impl Core {
         let stored = self.raft.metrics().borrow().membership_config.clone();
         let membership = stored.membership();
         let is_reachable = |voter: &u64| {
-            *voter == self.voter || membership.get_node(voter).is_some_and(|it| !self.peers.is_silent(it.node))
+            *voter == self.voter || membership.get_node(voter).is_some_and(|member| !self.peers.is_silent(member.node))
         };
         let has_majority =
-            |voters: &BTreeSet<u64>| 2 * voters.iter().filter(|it| is_reachable(it)).count() > voters.len();
+            |voters: &BTreeSet<u64>| 2 * voters.iter().filter(|voter| is_reachable(voter)).count() > voters.len();
         membership.get_joint_config().iter().all(|voters| voters.is_empty() || has_majority(voters))
     }
 
@@ -64,8 +69,8 @@ impl Core {
         let state = self.raft.with_raft_state(|state| (*state.vote_ref(), state.vote_last_modified())).await;
         let Ok((vote, Some(heartbeat))) = state else { return };
         let term = vote.leader_id.term;
-        let has_expired = vote.committed && Instant::elapsed(&heartbeat) >= AFTER_LEASE;
-        if has_expired && self.contested_term.fetch_max(term, Ordering::Relaxed) < term {
+        let has_lease_expired = vote.committed && Instant::elapsed(&heartbeat) >= AFTER_LEASE;
+        if has_lease_expired && self.contested_term.fetch_max(term, Ordering::Relaxed) < term {
             tracing::info!(term, "the leader does not respond; starting an election");
             // This fails only if Raft has stopped, which the waiting request reports.
             let _ = self.raft.trigger().elect().await;

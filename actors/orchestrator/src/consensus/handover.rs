@@ -76,6 +76,7 @@ impl Log {
         let mut found = None;
         let mut metrics = self.core.raft.metrics();
         let waiting = metrics.wait_for(|metrics| {
+            // Only a leader has replication metrics, so without them there is nothing to wait for.
             let Some(replication) = &metrics.replication else { return true };
             let matched = |voter: &u64| replication.get(voter).copied().flatten().map(|matched| matched.index);
             found =

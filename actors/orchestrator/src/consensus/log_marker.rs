@@ -31,7 +31,7 @@ impl LogMarker {
     pub async fn check(env: &Env, log: &Log) -> Result<Self, Failure> {
         let disk = &*env.disk;
         let noted = is_noted(env)?;
-        let is_gone = log.is_lost() || noted && !log.has_begun().await;
+        let is_gone = log.is_lost() || (noted && !log.has_begun().await);
         if is_gone {
             return Err(Failure::corrupt(format!(
                 "the Raft log in {} is lost, so this node can no longer vote: replace it with a node that has an \

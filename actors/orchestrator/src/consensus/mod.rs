@@ -137,10 +137,10 @@ pub struct Opening {
 impl Log {
     /// Opens the log from disk and starts its actor under `supervisor`.
     pub async fn start(env: &Env, opening: Opening, peers: Peers, supervisor: &ActorCell) -> Result<Self, Failure> {
-        let Opening { voter, empty, may_be_rolled_back: is_suspect, versions: levels } = opening;
+        let Opening { voter, empty, may_be_rolled_back, versions } = opening;
         let refuse = |error: &dyn std::fmt::Display| Failure::internal(format!("cannot start Raft: {error}"));
-        let store = Store::open(env, voter, levels, empty).await?;
-        store.memory().set_rollback_suspected(is_suspect);
+        let store = Store::open(env, voter, versions, empty).await?;
+        store.memory().set_rollback_suspected(may_be_rolled_back);
         let (progress, watched) = watch::channel(0);
         let forgeries = Forgeries::open(env)?;
         let machine = Machine::restore(store.clone(), forgeries.clone(), env.clock.clone(), progress);
@@ -183,7 +183,7 @@ impl Log {
             peers,
             clocks,
             voter,
-            versions: levels,
+            versions,
             contested_term: Arc::default(),
             drops,
             acknowledgements,
@@ -342,15 +342,10 @@ impl Log {
     /// This node's view of the Raft state.
     pub fn status(&self) -> LogStatus {
         let metrics = self.core.raft.metrics().borrow().clone();
-        LogStatus {
-            term: metrics.current_term,
-            applied: *self.core.progress.borrow(),
-            voters: {
-                let membership = metrics.membership_config.membership();
-                let node = |voter| membership.get_node(&voter).map(|member| member.node);
-                membership.voter_ids().filter_map(node).collect()
-            },
-        }
+        let membership = metrics.membership_config.membership();
+        let node_of = |voter| membership.get_node(&voter).map(|member| member.node);
+        let voters = membership.voter_ids().filter_map(node_of).collect();
+        LogStatus { term: metrics.current_term, applied: *self.core.progress.borrow(), voters }
     }
 
     /// Stops replication.

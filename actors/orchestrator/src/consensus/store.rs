@@ -120,7 +120,8 @@ impl Store {
             };
             database.write(Durability::Immediate, mark_lost).await.map_err(|error| database.failure(&error))?;
         }
-        if purged > last {
+        let has_gap_after_snapshot = purged > last;
+        if has_gap_after_snapshot {
             return Err(Failure::corrupt(format!(
                 "the Raft snapshot in {} is missing, is older than the start of the log, or was written by a \
                  pre-release build: {REMEDY}",
@@ -327,7 +328,9 @@ impl RaftLogStorage<TypeConfig> for Store {
             Ok(())
         })
         .await?;
-        level.inspect(|level| self.marker.raise(*level));
+        if let Some(level) = level {
+            self.marker.raise(level);
+        }
         callback.log_io_completed(Ok(()));
         Ok(())
     }

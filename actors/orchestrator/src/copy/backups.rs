@@ -1,4 +1,4 @@
-//! Ledger backups in copies. The ledger backup job writes them, and a round waits until its copy has a current one.
+//! Ledger backups in copies. The ledger backup task writes them, and a round waits until its copy has a current one.
 //!
 //! Invariant: nothing is written to a copy that is found to hold a backup of a later incarnation.
 
@@ -33,7 +33,9 @@ pub async fn check_owner(context: &Context, store: &VerifiedStore) -> Result<Vec
         heads.iter().rev().filter(|head| head.lease.incarnation > incarnation).take(LATER_HEADS_MAX).copied().collect();
     for name in later {
         let bytes = store.get(&format!("{HEADS}/{name}"), limits::OBJECT_BYTES_MAX).await;
-        if Head::open(&bytes.map_err(|error| unanswered(&error))?, &cluster).is_ok() {
+        let bytes = bytes.map_err(|error| unanswered(&error))?;
+        let is_of_this_cluster = Head::open(&bytes, &cluster).is_ok();
+        if is_of_this_cluster {
             return Err(Failure::superseded(
                 "a cluster that was rebuilt from this one has taken over the copy, so nothing is written to it. If \
                  that cluster replaces this one, shut down these old orchestrators. If it was only a rehearsal, stop \

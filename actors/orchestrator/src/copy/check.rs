@@ -129,11 +129,12 @@ impl Task {
 
         let corrupt = self.corrupt_among(&candidates, &listing).await?;
         let mut objects = Vec::new();
-        objects
-            .extend(corrupt.iter().filter_map(|(object, _)| Some(Suspect { key: object.key()?, is_missing: false })));
-        objects.extend(
-            lost_in_primary.iter().filter(|key| !is_listed(**key)).map(|key| Suspect { key: *key, is_missing: true }),
-        );
+        for key in corrupt.iter().filter_map(|(object, _)| object.key()) {
+            objects.push(Suspect { key, is_missing: false });
+        }
+        for key in lost_in_primary.iter().copied().filter(|key| !is_listed(*key)) {
+            objects.push(Suspect { key, is_missing: true });
+        }
         if objects.is_empty() && !may_lack {
             return Ok(CopyDamage::default());
         }
@@ -141,6 +142,7 @@ impl Task {
         let incomplete = self.incomplete_snapshots(&listing, &corrupt).await?;
         let ledger = self.context.log.ledger().read();
         let lacks_data = |snapshot: &SnapshotRecord| {
+            // A snapshot from after the start of the round is not expected in the copy yet.
             let is_absent = ledger.corrected(snapshot.at) < began && !is_listed(commit_key(snapshot));
             is_absent || incomplete.contains(&snapshot.id)
         };

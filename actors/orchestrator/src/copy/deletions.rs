@@ -26,7 +26,9 @@ impl Task {
         let (primary, copy) = tokio::try_join!(self.primary.list(&directory), self.own.list(&directory))?;
         let mut records: BTreeSet<Object> = primary.iter().chain(copy.iter()).map(|(record, _)| record).collect();
         // Names begin with the claim of the prune, so the newest record of each object is read first.
-        while let Some(record) = records.pop_last().filter(|_| !deletions.unrecorded.is_empty()) {
+        while !deletions.unrecorded.is_empty()
+            && let Some(record) = records.pop_last()
+        {
             if let Some(record) = self.read_deletion_record(record).await? {
                 deletions.apply(&record);
             }

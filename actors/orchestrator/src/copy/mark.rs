@@ -133,7 +133,8 @@ impl<'a> CopiedDomain<'a> {
                 mark.add(table).await?;
             }
         }
-        if mark.load(self, &self.index, None, &Activity::default()).await? > 0 {
+        let unreadable_bytes = mark.load(self, &self.index, None, &Activity::default()).await?;
+        if unreadable_bytes > 0 {
             let unread = self.listing.names_in(directory).into_iter().filter(|(name, _)| mark.state(name).is_none());
             self.questionable.write(|objects| objects.extend(unread.map(|(name, _)| self.pack(name))));
         }
@@ -175,7 +176,8 @@ impl<'a> CopiedDomain<'a> {
         let repository = self.task.repository();
         let records = context.records.set().read();
         let ledger = context.log.ledger().read();
-        let mut members = ledger.mark_input(&repository, &self.domain, &[]).map(|it| it.members).unwrap_or_default();
+        let mut members =
+            ledger.mark_input(&repository, &self.domain, &[]).map(|input| input.members).unwrap_or_default();
         for member in &mut members {
             let directory = Directory::Snapshot(member.client);
             member.roots.retain(|root| self.listing.contains(&Object { directory, name: root.object }));
@@ -199,7 +201,8 @@ impl<'a> CopiedDomain<'a> {
         let trees: Vec<Option<Tree>> = trees.try_collect().await?;
         self.visited.write(|visited| *visited = Some(BTreeSet::new()));
         let is_complete = walk.client(self, &member.keepers, &trees).await?;
-        Ok(self.visited.write(Option::take).filter(|_| !is_complete).unwrap_or_default())
+        let visited = self.visited.write(Option::take).unwrap_or_default();
+        Ok(if is_complete { BTreeSet::new() } else { visited })
     }
 
     /// Adds the results of one member's snapshots to `marked`. If an unpurged one is broken, the packs that its walk
@@ -277,10 +280,10 @@ impl<'a> CopiedDomain<'a> {
 
     /// Verifies the objects that may have made a read fail. Returns whether any was replaced.
     pub async fn repair(&self) -> Result<bool, Failure> {
-        let objects: Listing = (self.questionable.write(std::mem::take).into_iter())
-            .filter_map(|object| Some((object, self.listing.get(&object)?)))
-            .collect();
+        let with_len = |object: Object| Some((object, self.listing.get(&object)?));
+        let objects: Listing = self.questionable.write(std::mem::take).into_iter().filter_map(with_len).collect();
         let verify = |object, _| self.task.verify(&self.task.own, object);
-        Ok(!concurrent::select(&objects, self.task.own.bytes_in_flight(), verify).await?.is_empty())
+        let replaced = concurrent::select(&objects, self.task.own.bytes_in_flight(), verify).await?;
+        Ok(!replaced.is_empty())
     }
 }

@@ -158,7 +158,7 @@ impl Task {
             }
             round?;
         }
-        if due.sweep || due.round && !memory.is_probed {
+        if due.sweep || (due.round && !memory.is_probed) {
             memory.is_probed = self.probe_protection().await;
         }
         let scrubbed = Box::pin(self.scrub(due.prefixes)).await;

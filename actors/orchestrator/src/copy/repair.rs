@@ -37,7 +37,9 @@ impl Task {
         let ledger = self.context.log.ledger().read();
         let mut suspects = BTreeMap::new();
         for (_, reuse) in ledger.reuses().filter(|((repository, _), _)| *repository == self.repository()) {
-            suspects.extend(reuse.suspects().filter_map(|it| Some((it.key, reuse.suspects_since(&it.key)?))));
+            suspects.extend(
+                reuse.suspects().filter_map(|suspect| Some((suspect.key, reuse.suspects_since(&suspect.key)?))),
+            );
         }
         suspects
     }
@@ -47,7 +49,8 @@ impl Task {
     pub(super) fn segments_awaiting_round(&self) -> BTreeSet<ObjectKey> {
         let suspects = self.suspects();
         let ledger = self.context.log.ledger().read();
-        let is_pruned = |domain| ledger.reuse(&self.repository(), &domain).is_some_and(|it| it.pruning().is_pruned());
+        let is_pruned =
+            |domain| ledger.reuse(&self.repository(), &domain).is_some_and(|reuse| reuse.pruning().is_pruned());
         suspects
             .into_keys()
             .filter(|key| matches!(key.prefix, ObjectPrefix::Index(domain) if is_pruned(domain)))
@@ -87,7 +90,8 @@ impl Task {
                 Content::Missing if store.suspects_since(&key).is_none() => return Ok(false),
                 Content::Missing => {
                     let is_written = self.primary.write(object, &bytes).await?;
-                    self.record_repairs(&self.primary, (is_written && !is_new_primary).into()).await?;
+                    let counts_as_repair = is_written && !is_new_primary;
+                    self.record_repairs(&self.primary, u64::from(counts_as_repair)).await?;
                 }
                 Content::Corrupt | Content::Unreadable => self.replace(&self.primary, object, &bytes).await?,
             },
@@ -217,7 +221,10 @@ impl Task {
             damage.objects.iter().filter(|object| !object.is_missing).count() >= limits::COPY_DAMAGED_OBJECTS_MAX
         };
         let is_new = |key: &ObjectKey| recorded.is_none_or(|damage| !damage.has_object(key) && !is_full(&damage));
-        let Some(key) = object.key().filter(is_new).filter(|_| self.records_damage()) else { return Ok(()) };
+        let Some(key) = object.key().filter(is_new) else { return Ok(()) };
+        if !self.records_damage() {
+            return Ok(());
+        }
         self.step(CopyStep::Corrupt { slot, objects: vec![key] }).await?;
         self.context.log.sync().await.map(drop)
     }

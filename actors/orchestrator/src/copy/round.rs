@@ -24,12 +24,12 @@ use crate::index::{store::DomainStore, unindexed};
 
 /// The number of interruptions that end a round. Each attempt keeps what it has copied, so the later ones are short.
 const ATTEMPTS_MAX: u32 = 8;
-/// The pause before another attempt, in which a prune can end or a stale listing can catch up.
+/// The delay before another attempt, in which a prune can end or a stale listing can catch up.
 const ATTEMPT_PAUSE: Duration = Duration::from_secs(1);
 /// The number of further passes in a round. Finding damage, returning lost objects, indexing them, fetching pruned packs
 /// and copying the results may each take one.
 const REPAIR_PASSES_MAX: u32 = 5;
-/// The time for which one round waits for attestation in all. It covers the pause after a failed attestation.
+/// The time for which one round waits for attestation in all. It covers the delay after a failed attestation.
 pub(super) const ATTESTATION_TIMEOUT: Duration = Duration::from_secs(90);
 const ATTESTATION_POLL: Duration = Duration::from_millis(500);
 
@@ -94,7 +94,9 @@ impl Task {
             start.required.extend(packs);
             let unlisted = self.check_required(&start.required, &[&primary.objects, &copy.objects]).await?;
             // A loss may mean that the disk was swapped between the listings of the commits and the data.
-            if unlisted.present > 0 || unlisted.missing > 0 && interruptions == 0 {
+            let may_be_swapped = unlisted.missing > 0 && interruptions == 0;
+            let is_listing_incomplete = unlisted.present > 0;
+            if is_listing_incomplete || may_be_swapped {
                 self.pause_after_interruption(&mut interruptions).await;
                 continue;
             }
@@ -120,7 +122,8 @@ impl Task {
                 Err(failure) => (Listing::default(), Some(failure)),
             };
             has_replaced |= !replaced.is_empty() || unreplaced.is_some();
-            if !Box::pin(self.send_forward(&start, only_primary, &mut sent)).await? {
+            let is_sent = Box::pin(self.send_forward(&start, only_primary, &mut sent)).await?;
+            if !is_sent {
                 self.pause_after_interruption(&mut interruptions).await;
                 continue;
             }
@@ -135,7 +138,8 @@ impl Task {
                     continue;
                 }
             }
-            let last = memory.round.as_ref().filter(|_| !has_replaced);
+            // An attempt to replace an object may have changed the copy's damage, so the last check is outdated.
+            let last = if has_replaced { None } else { memory.round.as_ref() };
             let damaged = Box::pin(self.check_if_changed(&start, &sent, last)).await?;
             self.await_backup().await?;
 
@@ -216,7 +220,9 @@ impl Task {
         }
 
         let suspects = self.suspects();
-        if returned.objects > returned_before || repairable.iter().any(|key| !suspects.contains_key(key)) {
+        let has_returned_any = returned.objects > returned_before;
+        let has_repaired_any = repairable.iter().any(|key| !suspects.contains_key(key));
+        if has_returned_any || has_repaired_any {
             memory.unsalvaged = None;
             self.index_returned(&start.damage).await?;
             // A search of the pruned packs is expensive, so attestation first shows whether these objects are enough.
@@ -248,7 +254,10 @@ impl Task {
         let suspects = self.suspects();
         let damage = self.state()?.damage().unwrap_or_default();
         let objects = damage.keys().filter(|key| !suspects.contains_key(key)).map(Object::from);
-        Ok(objects.filter(|object| copy.contains(object)).filter_map(|it| Some((it, primary.get(&it)?))).collect())
+        Ok(objects
+            .filter(|object| copy.contains(object))
+            .filter_map(|object| Some((object, primary.get(&object)?)))
+            .collect())
     }
 
     /// Checks the copy's damage, unless the result of the `last` round still stands. Some losses last for good, and must
@@ -265,7 +274,8 @@ impl Task {
         let shortfall = holdings.shortfall(&self.context.log.ledger().read(), &self.repository());
         // The round may have brought data that attestation has not seen yet, and a person waits for the answer.
         let is_asked = state.requested > state.answered && !damage.snapshots.is_empty();
-        let may_have_gained = is_asked || damage.has_unlisted_snapshots || shortfall.is_none_or(|it| it.curable > 0);
+        let may_have_gained =
+            is_asked || damage.has_unlisted_snapshots || shortfall.is_none_or(|shortfall| shortfall.curable > 0);
 
         if is_primary_unchanged && !may_have_gained && damage.unchecked.is_empty() {
             return Ok(self.count_damaged(start.at, damage, &state));
@@ -300,6 +310,7 @@ impl Task {
         let Stages { data, commits } = Stages::of(objects, &start.required);
         self.transfer(direction, data, &start.generation, was_lost, sent).await?;
         self.check_current().await?;
+        // A prune may have moved data since the listing, so the commits could arrive without their chunks (I21).
         if self.prune_generation() != start.generation {
             return Ok(false);
         }

@@ -240,6 +240,7 @@ impl LocationStore {
         let path = object.to_string();
         let get = || async {
             match self.objects.get(&path, limits::OBJECT_BYTES_MAX).await {
+                // No intact object is so long, and empty bytes count as corrupt below.
                 Err(StoreError::TooLong { .. }) => Ok(Some(Bytes::new())),
                 read => found(read),
             }
@@ -274,7 +275,9 @@ impl LocationStore {
         let Some((key, domain)) = object.key().zip(self.domain_of(object)) else { return Ok(()) };
         let mut store = DomainStore::open(&self.context, self.location.storage.repository, domain)?;
         store.objects = self.objects.clone();
-        let is_damaged = self.is_primary && store.is_damaged(&key) || matches!(store.judge(key).await, Ok(Some(_)));
+        // The suspect set describes only the primary.
+        let is_known_damage = self.is_primary && store.is_damaged(&key);
+        let is_damaged = is_known_damage || matches!(store.judge(key).await, Ok(Some(_)));
         if is_damaged { Ok(()) } else { Err(failure) }
     }
 

@@ -140,7 +140,8 @@ impl Task {
 
     /// Whether an admin allows deletions, and a majority of the clocks agrees on the time by which delays are judged.
     fn may_delete(&self, request: CopyRequest) -> bool {
-        let is_enabled = self.context.log.ledger().read().prune_schedule(&self.repository()).1.is_some();
+        let (_, schedule) = self.context.log.ledger().read().prune_schedule(&self.repository());
+        let is_enabled = schedule.is_some();
         (is_enabled || request.prune) && self.context.log.time().is_some()
     }
 

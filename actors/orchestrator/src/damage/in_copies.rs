@@ -75,11 +75,14 @@ async fn request_repair(
     // Damage that the ledger cannot list is found again by reading the whole copy.
     let mut read = !corrupt.is_empty();
     let records_damage = context.log.ledger().read().cluster_version() >= cluster_version::COPY_DAMAGE;
-    if let Some(claim) = state.claim.filter(|_| read && records_damage) {
+    if read
+        && records_damage
+        && let Some(claim) = state.claim
+    {
         let all_fit_in_ledger = corrupt.len() + holdings.damage().unchecked.len() < limits::COPY_UNCHECKED_OBJECTS_MAX;
         let step = CopyStep::Corrupt { slot, objects: corrupt };
-        read =
-            context.log.propose(Command::Copy { repository, slot, claim, step }).await.is_err() || !all_fit_in_ledger;
+        let is_recorded = context.log.propose(Command::Copy { repository, slot, claim, step }).await.is_ok();
+        read = !is_recorded || !all_fit_in_ledger;
     }
     let request = CopyRequest { read, prune: false };
     context.log.propose(Command::RequestCopy { repository, slot, request }).await.map(drop)

@@ -105,7 +105,9 @@ impl<'a> MissingChunkFinder<'a> {
         // A backup that began before a prune's fence may have reused a chunk that only a replaced segment still names.
         let published = store.reuse(|reuse| {
             let all = reuse.published().iter().chain(reuse.pruning().replaced());
-            all.filter(|(_, it)| it.scope.is_none_or(|scope| scope == client)).map(|(name, it)| (*name, *it)).collect()
+            all.filter(|(_, segment)| segment.scope.is_none_or(|scope| scope == client))
+                .map(|(name, segment)| (*name, *segment))
+                .collect()
         });
         let published = published.unwrap_or_default();
         Self {
@@ -178,6 +180,7 @@ impl<'a> MissingChunkFinder<'a> {
             base_nodes = of_base.nodes;
         }
         self.count(chunks, &mut missing).await?;
+        // An unreadable segment may name the chunks that were not found.
         missing.never_stored &= self.all_read.load(Relaxed);
         Ok(missing)
     }
@@ -306,6 +309,7 @@ impl<'a> MissingChunkFinder<'a> {
                         }
                         // Any other copy has the same bytes, so do not try it.
                         Read::Closed => missing.chunks += u64::from(locations.remove(&location.id).is_some()),
+                        // The location may rest on the client's word alone, which must not make a pack suspect.
                         Read::Other if self.has_own_segments => {}
                         Read::Other => {
                             // Its scrub holds the whole pack in memory.

@@ -59,12 +59,12 @@ impl Prefetched {
 
     /// Returns the length of an object, if the storage has just reported it.
     pub fn length(&self, key: &ObjectKey, now: Duration) -> Option<u64> {
-        self.lengths.get(key).copied().filter(|_| self.is_fresh(now))
+        if self.is_fresh(now) { self.lengths.get(key).copied() } else { None }
     }
 
     /// Returns the newest packs that a segment names, if it has just been read.
     pub fn packs(&self, segment: &ObjectName, now: Duration) -> Option<&[PackRow]> {
-        self.packs.get(segment).map(Vec::as_slice).filter(|_| self.is_fresh(now))
+        if self.is_fresh(now) { self.packs.get(segment).map(Vec::as_slice) } else { None }
     }
 
     fn is_fresh(&self, now: Duration) -> bool {
@@ -98,10 +98,10 @@ impl Prefetcher {
         if is_crowded {
             return Prefetched { is_crowded, ..Prefetched::default() };
         }
-        let store = DomainStore::open(context, repository, domain).ok();
-        let Some(store) = store.filter(|_| self.requests.available_permits() > 0) else {
+        let Ok(store) = DomainStore::open(context, repository, domain) else { return Prefetched::default() };
+        if self.requests.available_permits() == 0 {
             return Prefetched::default();
-        };
+        }
         let (commits, segments) = inventory::newest_objects(context, &store, client);
         tokio::time::timeout(TIMEOUT, self.fetch(&store, commits, segments)).await.unwrap_or_default()
     }

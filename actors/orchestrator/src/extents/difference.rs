@@ -252,6 +252,7 @@ pub async fn compare(
     };
     let mut replaced = Vec::new();
     let mut level = Difference::default();
+    // The new tree's references count as positive and the base's as negative, so shared subtrees cancel out.
     level.add(roots, 1);
     level.add(base, -1);
     while !level.0.is_empty() {
@@ -279,7 +280,7 @@ pub async fn compare(
                 }
                 let is_complete = trees.needs(batch, &mut add_node).await?;
                 let is_full = totals.waiting() >= probe::limit(Limit::AttestBatchIds, CHUNKS_AT_ONCE);
-                if !is_complete || is_full && !totals.drain(trees).await? {
+                if !is_complete || (is_full && !totals.drain(trees).await?) {
                     return Ok(None);
                 }
             }

@@ -199,7 +199,7 @@ async fn record(
     let (changes, released) = {
         let records = context.records.set().read();
         let ledger = context.log.ledger().read();
-        let mut stated = tree.excluded.take().filter(|_| version >= cluster_version::FINDINGS);
+        let mut stated = if version >= cluster_version::FINDINGS { tree.excluded.take() } else { None };
         // The client names its parent, which may be a replacement.
         if let Some(stated) = &mut stated {
             stated.base = ledger.original_sequence(&snapshot.client, &snapshot.repository, stated.base);
@@ -282,6 +282,7 @@ async fn measure(
         && let Some(base) = trees.tree(sequence).await?
         && let Some(compared) = compare_with_base(trees, roots, &base, size, identity(sequence)).await?
     {
+        // The client's word can excuse no more than the comparison has found lost.
         excluded = tree.excluded.clone().filter(|stated| stated.base == sequence).map(|stated| Excluded {
             data: stated.data.at_most(compared.lost),
             nodes: stated.nodes.at_most(compared.lost_nodes),

@@ -14,9 +14,12 @@ use crate::{context::Context, marker_check::VerifiedStore};
 /// The locations that renew their locks, each with whether it is the primary, and with its store.
 fn locked(context: &Context) -> Vec<(Location, bool, Arc<VerifiedStore>)> {
     let mut found = Vec::new();
-    let storages: Vec<_> = context.records.set().read().storages().filter(|it| it.has_locations()).cloned().collect();
+    let storages: Vec<_> =
+        context.records.set().read().storages().filter(|storage| storage.has_locations()).cloned().collect();
     for storage in storages {
-        for location in storage.locations().into_iter().filter(|it| it.settings.renews_locks_since().is_some()) {
+        for location in
+            storage.locations().into_iter().filter(|location| location.settings.renews_locks_since().is_some())
+        {
             let is_primary = location.slot == storage.primary().slot;
             let store = context.secrets.location_store(&storage.repository, (!is_primary).then_some(location.slot));
             found.extend(store.ok().map(|store| (location, is_primary, store)));
@@ -39,11 +42,12 @@ pub fn are_some_unread(context: &Context) -> bool {
 pub fn add_status(context: &Context, storages: &mut [StorageCopies]) {
     for (location, _, store) in locked(context) {
         let Some(status) = store.lock_findings.read().status else { continue };
-        let Some(storage) = storages.iter_mut().find(|it| it.repository == location.storage.repository) else {
+        let Some(storage) = storages.iter_mut().find(|storage| storage.repository == location.storage.repository)
+        else {
             continue;
         };
         let mut all = std::iter::once(&mut storage.primary).chain(&mut storage.copies);
-        if let Some(found) = all.find(|it| it.slot == location.slot) {
+        if let Some(found) = all.find(|listed| listed.slot == location.slot) {
             found.state.set_locks(&status);
         }
     }
@@ -52,7 +56,8 @@ pub fn add_status(context: &Context, storages: &mut [StorageCopies]) {
 /// Adds those readings, and their issues, to the health of the storages.
 pub(super) fn add_health(context: &Context, storages: &mut [StorageHealth], now: UnixMillis) {
     for (location, is_primary, store) in locked(context) {
-        let Some(storage) = storages.iter_mut().find(|it| it.repository == location.storage.repository) else {
+        let Some(storage) = storages.iter_mut().find(|storage| storage.repository == location.storage.repository)
+        else {
             continue;
         };
         let findings = store.lock_findings.read().clone();

@@ -73,7 +73,7 @@ pub(super) fn running(context: &Context) -> BTreeMap<ClientId, RunningBackup> {
 /// Adds the speed of a client's backup and the progress of its restore to its health.
 pub fn add_to(health: Health, context: &Context, client: &ClientId) -> Health {
     let rate = context.health.backups.read().get(client).and_then(|entry| entry.value.bytes_per_sec);
-    let rate = rate.filter(|_| health.running().is_some());
+    let rate = if health.running().is_some() { rate } else { None };
     let restoring = context.health.restores.read().get(client).and_then(|entry| entry.value);
     health.with_progress(rate, restoring)
 }

@@ -74,10 +74,10 @@ pub async fn last_diagnostics(context: &Context) -> wire::NodeDiagnostics {
     let disk = context.env.disk.clone();
     let space = run_blocking(&*context.env.blocking, move || disk.space()).await.ok();
     wire::NodeDiagnostics {
-        disk: space.map(|it| wire::DiskSpaceReport {
+        disk: space.map(|space| wire::DiskSpaceReport {
             directory: context.env.disk.location(),
-            free: it.free,
-            total: it.total,
+            free: space.free,
+            total: space.total,
         }),
         unreachable: storages::unreachable(context),
     }
@@ -144,7 +144,10 @@ fn marker_missing(storage: &Storage) -> String {
 /// The ledger backup's status, if this node leads. Until it has written a backup, the log's record is used.
 fn backup_status(context: &Context, ledger: &Ledger) -> Option<wire::BackupStatus> {
     let reported = context.backups.borrow().clone();
-    let Some(recorded) = ledger.backup().filter(|_| context.log.leads()) else { return reported };
+    let Some(recorded) = ledger.backup() else { return reported };
+    if !context.log.leads() {
+        return reported;
+    }
     let reported = reported.unwrap_or_default();
     if reported.at.is_some() {
         return Some(reported);
@@ -186,8 +189,9 @@ fn own_issues(context: &Context, storages: &[wire::StorageHealth], has_cluster_t
             found.push(issue.clone());
         }
     }
-    found
-        .extend(context.scrubber.archived(context.env.clock.monotonic()).map(|key| issues::archived(&key.to_string())));
+    if let Some(key) = context.scrubber.archived(context.env.clock.monotonic()) {
+        found.push(issues::archived(&key.to_string()));
+    }
     for store in context.secrets.stores().iter() {
         if let Some((_, issue)) = store.expiry_issue() {
             found.push(issue);
@@ -259,7 +263,7 @@ pub fn status(context: &Context) -> wire::NodeStatus {
     wire::NodeStatus {
         node: context.me,
         keyset,
-        leader: quorum.leader.filter(|_| quorum.has_quorum()),
+        leader: if quorum.has_quorum() { quorum.leader } else { None },
         term: log.term,
         applied: log.applied,
         decided: ledger.cluster_time(),

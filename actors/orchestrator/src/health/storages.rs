@@ -180,12 +180,14 @@ async fn is_emptied(context: &Context, copy: &Watched) -> bool {
 
 /// The names of the storages whose primary says that it is full.
 pub(super) fn full(context: &Context) -> Vec<String> {
-    primaries(context).filter(|it| it.probe.findings.reading.is_full).map(|it| it.storage).collect()
+    primaries(context).filter(|primary| primary.probe.findings.reading.is_full).map(|primary| primary.storage).collect()
 }
 
 /// The storages whose primary did not answer the last request.
 pub(super) fn unreachable(context: &Context) -> Vec<Unreachable> {
-    primaries(context).filter_map(|it| Some(Unreachable { storage: it.storage, why: it.probe.outage?.1 })).collect()
+    primaries(context)
+        .filter_map(|primary| Some(Unreachable { storage: primary.storage, why: primary.probe.outage?.1 }))
+        .collect()
 }
 
 /// Whether each storage accepts backups, as far as that is known.
@@ -202,8 +204,11 @@ pub(super) fn states(context: &Context) -> BTreeMap<RepositoryId, StorageState> 
             StorageState::Full
         } else if reading.disk.is_some() {
             StorageState::HasSpace
+        } else if issues.has(&IssueKind::StorageFull, &primary.storage) {
+            // A bucket does not say that it is full, so only a health issue shows it.
+            StorageState::Full
         } else {
-            issues.has(&IssueKind::StorageFull, &primary.storage).then_some(StorageState::Full)?
+            return None;
         };
         Some((primary.repository, state))
     };

@@ -100,7 +100,9 @@ impl Heads {
             None => open(store, name).await?,
         };
         // Work with a share relies on the cache instead, because there are many of its kind.
-        if let Some(opened) = opened.as_ref().filter(|_| !self.reads.has_share()) {
+        if !self.reads.has_share()
+            && let Some(opened) = &opened
+        {
             self.keep((store.repository, key), opened.clone());
         }
         Ok(opened)

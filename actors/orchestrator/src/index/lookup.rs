@@ -57,7 +57,7 @@ pub async fn usable_by_all(store: &DomainStore, ids: BTreeSet<ChunkId>) -> Resul
     segments.retain(|(name, _)| !suspect_keys.contains(&store.segment(*name)));
 
     let (mut found, _) = seek(store, segments, &ids, &Heads::default()).await?;
-    found.retain(|it| !suspect_keys.contains(&store.pack(it.pack.name)) && !withdrawn.contains(&it.pack.name));
+    found.retain(|home| !suspect_keys.contains(&store.pack(home.pack.name)) && !withdrawn.contains(&home.pack.name));
     Ok(found)
 }
 

@@ -65,7 +65,9 @@ pub async fn publish(
         if let Ok(Own::Bad(suspect)) = read {
             newly_lost.insert(name, suspect);
         }
-        if !charged.charge(&publisher.original_client(&client), &newly_lost.keys().copied().collect::<Vec<_>>()) {
+        let lost_names: Vec<ObjectName> = newly_lost.keys().copied().collect();
+        let is_within_quota = charged.charge(&publisher.original_client(&client), &lost_names);
+        if !is_within_quota {
             let key = publisher.segment(name);
             tracing::error!(
                 %key,
@@ -82,17 +84,18 @@ pub async fn publish(
         let rows = match read {
             Ok(Own::Rows(rows)) => rows,
             Ok(Own::Bad(_)) => continue,
+            // Publishing it without rows takes it off the list of waiting segments.
             Ok(Own::False) => Vec::new(),
             Ok(Own::Unknown) => {
                 round.aside.never(piece);
                 continue;
             }
             Err(failure) => {
-                if round.failed(piece, failure).await? {
+                let has_time_left = round.failed(piece, failure).await?;
+                if has_time_left {
                     continue;
-                } else {
-                    break;
                 }
+                break;
             }
         };
         rows_total += rows.len();

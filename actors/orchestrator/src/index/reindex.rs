@@ -45,11 +45,8 @@ pub async fn reindex(context: &Context, publisher: &Publisher) -> Result<(), Fai
     }
     tracing::info!(domain = domain.short(), packs = packs.len(), "rebuilding the index from the packs");
     index_packs(publisher, packs).await?;
-    context
-        .log
-        .propose(Command::Reindexed { repository, domain, claim: publisher.claim, request, segments })
-        .await
-        .map(drop)
+    let command = Command::Reindexed { repository, domain, claim: publisher.claim, request, segments };
+    context.log.propose(command).await.map(drop)
 }
 
 /// Stores a pack that has returned after its deletion under a new name. Its repacked copy may be lost with the disk on

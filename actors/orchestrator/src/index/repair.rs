@@ -64,11 +64,11 @@ pub async fn repair(
                 }
             }
             Err(failure) => {
-                if round.failed(Piece::Lost(client, lease), failure).await? {
+                let has_time_left = round.failed(Piece::Lost(client, lease), failure).await?;
+                if has_time_left {
                     continue;
-                } else {
-                    break;
                 }
+                break;
             }
         }
         repairs.push((client, lease));

@@ -40,7 +40,7 @@ const HANGS: Duration = Duration::from_secs(10);
 /// The number of segments of each kind to probe. One must be readable before a denied object counts as lost.
 const OTHERS: usize = 3;
 
-/// Attempts at one request of a long job, and the pause after the first. Each pause is twice the one before.
+/// Attempts at one request of a long operation, and the delay after the first. Each delay is twice the one before.
 const ATTEMPTS_MAX: u32 = 4;
 const PAUSE: Duration = Duration::from_millis(250);
 
@@ -241,9 +241,8 @@ impl DomainStore {
             }
             // Report a permanently unreadable object as bad.
             Err(error) => {
-                let judged = self.judge(key).await?;
-                return judged
-                    .map_or_else(|| Err(unanswered(&error)), |(suspect, reason)| Ok(Read::Bad { suspect, reason }));
+                let Some((suspect, reason)) = self.judge(key).await? else { return Err(unanswered(&error)) };
+                return Ok(Read::Bad { suspect, reason });
             }
         };
         let hashed = bytes.clone();
@@ -285,13 +284,15 @@ impl DomainStore {
             Err(_) => {}
         }
         let hangs = self.env.clock.monotonic().saturating_sub(began) > HANGS;
-        // `None` means already known as damaged, `Some(None)` intact, and `Some(Some(_))` newly found bad.
-        let judged = if self.is_damaged(&key) { None } else { Some(self.judge(key).await?) };
-        if let Some(Some((suspect, reason))) = &judged {
+        let is_sound = if self.is_damaged(&key) {
+            false
+        } else if let Some((suspect, reason)) = self.judge(key).await? {
             tracing::warn!(%key, reason, "an object is suspect");
-            self.mark_suspect(&[*suspect]).await?;
-        }
-        let is_sound = matches!(judged, Some(None));
+            self.mark_suspect(&[suspect]).await?;
+            false
+        } else {
+            true
+        };
         // Retry: the error may have been transient, or the damage may lie outside this range.
         if is_sound || !hangs {
             match self.objects.get_range(&path, range).await {
@@ -300,6 +301,7 @@ impl DomainStore {
                 Err(_) => {}
             }
         }
+        // The range counts as unreadable only if the storage otherwise responds.
         self.objects.head(MARKER).await.map(|_| None).map_err(|error| unanswered(&error))
     }
 
@@ -409,7 +411,7 @@ pub fn unanswered(error: &StoreError) -> Failure {
     Failure::retry(error.to_string())
 }
 
-/// Repeats a request that gets no clear answer. A job of a million requests would otherwise never end.
+/// Repeats a request that gets no clear answer. Work of a million requests would otherwise never end.
 pub async fn with_retries<T, A>(env: &Env, request: impl Fn() -> A) -> Result<T, Failure>
 where
     A: Future<Output = Result<T, Failure>>,

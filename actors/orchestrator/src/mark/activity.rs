@@ -16,12 +16,14 @@ impl Default for Activity {
 impl Activity {
     /// Begins an activity of `total` items.
     pub fn begin(&self, activity: &str, total: usize) {
-        self.0.write(|it| *it = PruneProgress { activity: activity.into(), done: 0, total: total as u64, error: None });
+        self.0.write(|progress| {
+            *progress = PruneProgress { activity: activity.into(), done: 0, total: total as u64, error: None }
+        });
     }
 
     /// Counts items that are done.
     pub fn advance(&self, items: usize) {
-        self.0.write(|it| it.done += items as u64);
+        self.0.write(|progress| progress.done += items as u64);
     }
 
     /// The progress so far.

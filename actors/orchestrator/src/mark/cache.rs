@@ -19,7 +19,7 @@ use redb::StorageBackend;
 use super::spool::{Listed, Record as _};
 
 const LENGTH_LEN: usize = 4;
-/// The bytes that one job reads, so that other work gets the thread in between.
+/// The bytes that one blocking call reads, so that other work gets the thread in between.
 const STEP_BYTES: u64 = 4 << 20;
 
 /// The name of a domain's table cache in the data directory.

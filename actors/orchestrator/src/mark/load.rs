@@ -21,7 +21,7 @@ use super::{
 
 /// The memory of a mark's working space. It is enough for a million chunks; more go to the disk.
 const MEMORY_BYTES: usize = 64 << 20;
-/// The bytes of downloaded tables that one job adds.
+/// The bytes of downloaded tables that one blocking call adds.
 const TABLE_BYTES_AT_ONCE: usize = 1 << 20;
 
 /// The packs of a domain, while the storage lists them.
@@ -128,7 +128,7 @@ impl Mark {
     ) -> Result<(), Failure> {
         let disk = self.env.disk.clone();
         self.run(move |data| {
-            let cache = cache.filter(|_| has_spare_space(&*disk));
+            let cache = if cache.is_some() && has_spare_space(&*disk) { cache } else { None };
             for (table, tail) in tables {
                 if data.add(&table)?
                     && let Some(cache) = &cache

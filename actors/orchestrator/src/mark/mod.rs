@@ -82,7 +82,8 @@ impl Mark {
         run_blocking(&*self.env.blocking, move || data.write(work)).await
     }
 
-    /// Calls `step` with the number of each partition. Each call is a job, so that other work gets the thread in between.
+    /// Calls `step` with the number of each partition. Each is a separate blocking call, so that other work
+    /// gets the thread in between.
     async fn pass<S: Send + 'static>(
         &self,
         mut state: S,
@@ -168,7 +169,7 @@ impl Mark {
         selection: Selection,
     ) -> Result<BTreeMap<ObjectName, MarkedPack>, Failure> {
         let numbers: Vec<u32> =
-            names.iter().filter_map(|name| self.data.read().packs.number(name)).map(|it| it as u32).collect();
+            names.iter().filter_map(|name| self.data.read().packs.number(name)).map(|number| number as u32).collect();
         let packs = self.select(numbers, selection).await?;
         let mut packs: BTreeMap<_, _> = packs.into_iter().map(|pack| (pack.row.name, pack)).collect();
         // A number stands for only a part of a name.

@@ -16,7 +16,7 @@ use super::{
 
 /// Each partition has a write buffer of one block. With 200 million chunks, one partition takes 20 MB.
 const PARTITIONS_MAX: usize = 256;
-/// A small domain gets fewer partitions, because each costs a job in every pass.
+/// A small domain gets fewer partitions, because each costs a blocking call in every pass.
 const PACKS_PER_PARTITION_MIN: usize = 8;
 /// The rows that are read to find one chunk.
 const PAGE_ROWS: usize = 64;

@@ -118,6 +118,7 @@ pub async fn read_chunks_across(
     visit: &mut Visitor<'_>,
 ) -> Result<Vec<ChunkId>, Failure> {
     let mut corrupt = BTreeSet::new();
+    // Each attempt tries the next home of every chunk that is still wanted.
     for attempt in 0.. {
         let homes = wanted.iter().filter_map(|(id, homes)| Some((*homes.get(attempt)?, *id)));
         let mut homes: Vec<_> = homes.filter(|(home, _)| home.len > 0).collect();
@@ -136,8 +137,8 @@ pub async fn read_chunks_across(
             let bytes = bytes?.unwrap_or_default();
             for (home, id) in chunks {
                 let offset = (home.offset - start) as usize;
-                if let Some(encrypted) =
-                    bytes.get(offset..offset + home.len as usize).filter(|it| chunk::id_of(it) == id)
+                if let Some(encrypted) = bytes.get(offset..offset + home.len as usize)
+                    && chunk::id_of(encrypted) == id
                 {
                     wanted.remove(&id);
                     visit(&id, encrypted)?;

@@ -94,6 +94,7 @@ impl Graph {
             later.iter().take_while(move |(parent, _)| *parent == node).map(|(_, child)| *child)
         };
 
+        // A depth-first walk, which sums up each node after its children.
         let mut stack: Vec<(u32, bool)> = (0..found.len() as u32).map(|node| (node, false)).collect();
         while let Some((node, are_children_done)) = stack.pop() {
             if are_children_done {
@@ -226,6 +227,7 @@ impl<'a> Walk<'a> {
         first: usize,
         need: Need,
     ) -> Result<(), Failure> {
+        // A node counts as broken until it has been read.
         self.found.resize(first + nodes.graph.nodes, Found::BROKEN);
         let batch = nodes.unread.split_off(nodes.unread.len().saturating_sub(NODES_AT_ONCE));
         let mut wanted = self.mark.homes(batch).await?;
@@ -253,7 +255,8 @@ impl<'a> Walk<'a> {
         };
         reader.read(wanted, &mut add_node).await?;
 
-        if self.mark.run(move |data| data.queue(&references)).await? {
+        let is_join_due = self.mark.run(move |data| data.queue(&references)).await?;
+        if is_join_due {
             self.join().await?;
         }
         Ok(())

@@ -45,8 +45,10 @@ pub struct Census {
     pub mark: Mark,
     /// The figures that do not follow from the chunks.
     pub usage: Usage,
-    /// The bytes of all index segments, and of those that nothing uses any more.
-    pub segments: (u64, u64),
+    /// The bytes of all index segments.
+    pub segment_bytes: u64,
+    /// The bytes of those that nothing uses any more.
+    pub stale_segment_bytes: u64,
     /// Snapshots of which data is missing.
     pub missing_data: Vec<NamedSnapshot>,
     /// Damaged packs that nothing needs, and that have left the storage or lost their table. Only a batch can end their
@@ -126,7 +128,8 @@ async fn take_from(
     let mut walk = Walk::reading(&mark, node_source);
     for member in &input.members {
         let walked = walk_member(store, source, &mut walk, member).await;
-        walked.map_err(|it| Failure::new(it.code, format!("client {:?}: {}", member.name, it.message)))?;
+        walked
+            .map_err(|failure| Failure::new(failure.code, format!("client {:?}: {}", member.name, failure.message)))?;
         activity.advance(1);
     }
     let results = walk.finish().await?;
@@ -176,14 +179,8 @@ async fn take_from(
     let stale_bytes = segments.iter().filter(|(name, _)| is_stale(name)).map(|(_, len)| len).sum();
 
     let clients = input.members.iter().map(|member| (member.client, member.through)).collect();
-    Ok(Census {
-        mark,
-        usage,
-        segments: (segments.iter().map(|(_, len)| len).sum(), stale_bytes),
-        missing_data,
-        vanished,
-        clients,
-    })
+    let segment_bytes = segments.iter().map(|(_, len)| len).sum();
+    Ok(Census { mark, usage, segment_bytes, stale_segment_bytes: stale_bytes, missing_data, vanished, clients })
 }
 
 /// One attempt to list the packs, without holding their names in memory.
@@ -219,7 +216,10 @@ fn roots(context: &Context, store: &DomainStore, preview: Option<PruneOptions>) 
         }
     }
     let mut usage = Usage { at: now, committed: input.committed, ..Usage::default() };
-    for member in input.members.iter_mut().filter(|_| preview.is_some()) {
+    if preview.is_none() {
+        return Ok((input, usage));
+    }
+    for member in &mut input.members {
         let due = DuePurges::of((&records, &ledger), &member.client, &store.repository, now).snapshots;
         member.roots.retain(|root| !due.contains(&root.sequence));
         usage.snapshots_due += due.len() as u64;
@@ -233,7 +233,8 @@ fn vanished_packs(context: &Context, store: &DomainStore, input: &MarkInput, mar
     if !context.log.ledger().read().is_damage_resolved(&store.repository, &store.domain) {
         return BTreeSet::new();
     }
-    let is_damaged_pack = |it: &Suspect| !it.is_missing && matches!(it.key.prefix, ObjectPrefix::Pack(_));
+    let is_damaged_pack =
+        |suspect: &Suspect| !suspect.is_missing && matches!(suspect.key.prefix, ObjectPrefix::Pack(_));
     let damaged = store.suspects().into_iter().filter(is_damaged_pack).map(|suspect| suspect.key.name);
     let is_pending = |name: &ObjectName| name.lease >= input.horizon || input.pending.contains(&name.lease);
     damaged.filter(|name| mark.state(name).is_none() && !is_pending(name)).collect()
@@ -257,10 +258,11 @@ async fn classify(
     })
     .await?;
 
+    // `None` marks a client's own segment, which is not published yet. Its packs are pending.
     let segments: Vec<(ObjectName, Option<Indexed>)> = store
         .reuse(|reuse| {
             let scope = |is_private| Some(if is_private { Indexed::Privately } else { Indexed::ForAll });
-            let published = reuse.published().iter().map(|(name, it)| (*name, scope(it.scope.is_some())));
+            let published = reuse.published().iter().map(|(name, segment)| (*name, scope(segment.scope.is_some())));
             published.chain(reuse.own().iter().map(|(_, name)| (*name, None))).collect()
         })
         .unwrap_or_default();
@@ -274,7 +276,8 @@ async fn classify(
             None if indexed.is_some() => return Err(store.unreadable_segment(name).await),
             named => named.unwrap_or_default(),
         };
-        let named: Vec<ObjectName> = named.iter().map(|row| row.name).filter(|it| !withdrawn.contains(it)).collect();
+        let named: Vec<ObjectName> =
+            named.iter().map(|row| row.name).filter(|pack| !withdrawn.contains(pack)).collect();
         if indexed.is_none() {
             for name in &named {
                 vanished.remove(name);
@@ -328,10 +331,9 @@ impl Census {
     pub async fn plan(&self, store: &DomainStore, options: PruneOptions) -> Result<Plan, Failure> {
         let repacking = Repacking::new(options, is_bucket(store).await);
         let mut plan = self.mark.plan(repacking, store.prune_batch_max()).await?;
-        let (segments, stale) = self.segments;
         let Usage { stored, live, forgotten, freeable, to_copy, unused, pending, .. } = plan.usage;
-        let stored = stored + self.usage.unreadable + segments;
-        let freeable = freeable + stale;
+        let stored = stored + self.usage.unreadable + self.segment_bytes;
+        let freeable = freeable + self.stale_segment_bytes;
         plan.usage = Usage { stored, live, forgotten, freeable, to_copy, unused, pending, ..self.usage.clone() };
         Ok(plan)
     }
@@ -352,10 +354,8 @@ impl Census {
             clients.chunks(limits::MARKS_AT_ONCE).map(|some| Measurement::Clients(some.to_vec())).collect();
         parts.push(Measurement::Domain { request, result: Ok(Box::new(plan.usage.clone())) });
         for measurement in parts {
-            context
-                .log
-                .propose(Command::RecordUsage { repository: store.repository, domain: store.domain, measurement })
-                .await?;
+            let command = Command::RecordUsage { repository: store.repository, domain: store.domain, measurement };
+            context.log.propose(command).await?;
         }
         Ok(())
     }

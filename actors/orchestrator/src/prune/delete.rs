@@ -60,8 +60,10 @@ impl Run<'_> {
         self.check_current().await?;
         self.step(PruneStep::Condemn).await?;
 
-        let (segments, more) = self
-            .reuse(|reuse| (reuse.condemned_segments(&segments), reuse.pruning().batch().is_some_and(|it| it.more)));
+        let (segments, more) = self.reuse(|reuse| {
+            let more = reuse.pruning().batch().is_some_and(|batch| batch.more);
+            (reuse.condemned_segments(&segments), more)
+        });
         let segment_bytes: u64 = segments.iter().map(|(_, len)| len).sum();
         let segments: Vec<_> = segments.into_iter().map(|(name, len)| (store.segment(name), len)).collect();
         let mut packs: Vec<_> = unneeded.iter().map(|(name, len)| (store.pack(*name), *len)).collect();
@@ -87,7 +89,8 @@ impl Run<'_> {
         }
 
         census.mark.update(unneeded.into_keys().collect(), |pack| pack.is_absent = true).await;
-        census.segments = (census.segments.0.saturating_sub(segment_bytes), 0);
+        census.segment_bytes = census.segment_bytes.saturating_sub(segment_bytes);
+        census.stale_segment_bytes = 0;
         let plan = census.plan(store, options).await?;
         census.record(context, store, 0, &plan).await?;
         self.finish(ending).await
@@ -104,7 +107,7 @@ impl Run<'_> {
         self.activity.begin("checking the packs to delete", 0);
         self.retain_confirmed(&mut packs).await?;
         let mut unneeded: BTreeMap<ObjectName, u64> =
-            packs.values().map(|it| (it.row.name, it.row.len.into())).collect();
+            packs.values().map(|pack| (pack.row.name, pack.row.len.into())).collect();
 
         let sources: Vec<_> = packs.into_values().filter(|pack| !pack.offsets.is_empty()).collect();
         self.activity.begin("verifying the copies of needed data", sources.len());
@@ -179,8 +182,9 @@ impl Run<'_> {
         let mut homes: BTreeMap<ChunkId, Vec<Home>> = ids.into_iter().map(|id| (id, Vec::new())).collect();
         for location in found {
             let name = location.pack.name;
-            let has_old_enough_key =
-                packs.get(&name).zip(needed.get(&location.id)).is_some_and(|(it, (key, _))| it.state.key <= *key);
+            let Some((pack, (source_key, _))) = packs.get(&name).zip(needed.get(&location.id)) else { continue };
+            // A recovery kit from before a key rotation opens only the older index keys.
+            let has_old_enough_key = pack.state.key <= *source_key;
             if has_old_enough_key {
                 let home = Home { pack: location.pack, offset: location.offset, len: location.len };
                 homes.entry(location.id).or_default().push(home);

@@ -28,7 +28,11 @@ impl Run<'_> {
         self.check_current().await?;
         let members: Vec<ClientId> = {
             let ledger = context.log.ledger().read();
-            ledger.enrollments().filter(|it| it.domain == self.store.domain).map(|it| it.client).collect()
+            ledger
+                .enrollments()
+                .filter(|member| member.domain == self.store.domain)
+                .map(|member| member.client)
+                .collect()
         };
         self.activity.begin("dropping the records of purged snapshots", members.len());
 

@@ -176,11 +176,8 @@ pub async fn measure(
     census.usage.blocked = if is_archive(context, &repository) {
         Some(archive::CANNOT_PRUNE.into())
     } else {
-        strays::check_known(context, &strays, options)
-            .and(last_snapshots)
-            .err()
-            .map(|it| it.message)
-            .or(census.usage.blocked)
+        let refusal = strays::check_known(context, &strays, options).and(last_snapshots).err();
+        refusal.map(|failure| failure.message).or(census.usage.blocked)
     };
     let plan = census.plan(&store, options).await?;
     census.record(context, &store, request, &plan).await

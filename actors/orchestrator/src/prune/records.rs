@@ -77,7 +77,8 @@ impl Run<'_> {
         let records = DeletionRecord::naming(at, segments, packs).iter().map(DeletionRecord::encode).collect();
         let stored = self.store_records(&deleted::directory(domain), records).await;
         // Without copies the records only serve one that is being seeded, so a full storage is pruned without them.
-        let has_copies = context.records.set().read().storage(repository).is_some_and(|it| !it.copies().is_empty());
+        let has_copies =
+            context.records.set().read().storage(repository).is_some_and(|storage| !storage.copies().is_empty());
         if has_copies { stored } else { Ok(()) }
     }
 

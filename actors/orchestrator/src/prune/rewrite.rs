@@ -118,11 +118,12 @@ impl Run<'_> {
         }
 
         if is_any_lost {
+            // The unreadable segment may have had further rows of any spared pack.
             unindexed = spared;
         } else if !unindexed.is_empty() {
             // Before the fence, some runs were never rewritten.
             let older: Vec<ObjectName> =
-                self.runs_before_batch(&BTreeSet::new()).into_iter().flat_map(|it| it.1).collect();
+                self.runs_before_batch(&BTreeSet::new()).into_iter().flat_map(|(_, names)| names).collect();
             let named = self.named_by(&older).await?;
             unindexed.retain(|pack| !named.contains(pack));
         }

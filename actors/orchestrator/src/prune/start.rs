@@ -53,7 +53,7 @@ impl Run<'_> {
         }
 
         let completeness = census.check_complete();
-        let has_stale_segments = census.segments.1 > 0;
+        let has_stale_segments = census.stale_segment_bytes > 0;
         let plan = census.plan(store, options).await?;
         // Record the usage before failing, so that people see current figures while a run is blocked.
         census.record(context, store, 0, &plan).await?;
@@ -87,7 +87,8 @@ impl Run<'_> {
         let now = context.now();
         let clients: Vec<ClientId> = {
             let ledger = context.log.ledger().read();
-            let members = ledger.enrollments().filter(|it| it.domain == self.store.domain).map(|it| it.client);
+            let members =
+                ledger.enrollments().filter(|member| member.domain == self.store.domain).map(|member| member.client);
             members.filter(|client| !ledger.purgeable(client, repository, now).is_empty()).collect()
         };
 
@@ -107,10 +108,13 @@ impl Run<'_> {
                 let records = context.records.set().read();
                 let ledger = context.log.ledger().read();
                 let mut due = DuePurges::of((&records, &ledger), &client, repository, now).snapshots;
-                for snapshot in ledger.history(&client).into_iter().filter(|it| it.repository == *repository) {
+                for snapshot in
+                    ledger.history(&client).into_iter().filter(|snapshot| snapshot.repository == *repository)
+                {
                     let forgotten =
                         ledger.disposition_of(snapshot).and_then(|disposition| disposition.forgotten().copied());
-                    if confirmed_policy.is_none() && forgotten.is_some_and(|it| is_expired(&it)) {
+                    // An expired snapshot is purged only if the evaluation above has confirmed its policy.
+                    if confirmed_policy.is_none() && forgotten.is_some_and(|forgotten| is_expired(&forgotten)) {
                         due.remove(&snapshot.commit.sequence);
                     }
                 }

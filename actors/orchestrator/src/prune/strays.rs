@@ -72,14 +72,15 @@ async fn may_be_lost_snapshot(context: &Context, store: &DomainStore, key: Objec
 
 /// Fails if there are unknown commits, because their data would look unneeded.
 pub fn check_known(context: &Context, strays: &StrayCommits, options: PruneOptions) -> Result<(), Failure> {
-    let Some(first) = strays.unknown.first().filter(|_| !options.ignore_unknown) else {
+    if options.ignore_unknown {
         return Ok(());
-    };
+    }
+    let Some(first) = strays.unknown.first() else { return Ok(()) };
     let records = context.records.set().read();
     let ledger = context.log.ledger().read();
     let owner = if let ObjectPrefix::Snapshot(client) = first.prefix { ledger.enrollment(&client) } else { None };
     let id = SnapshotId(first.name.hash.0).short();
-    let first = owner.map_or_else(|| first.to_string(), |it| format!("{id} of {:?}", records.client_name(it)));
+    let first = owner.map_or_else(|| first.to_string(), |owner| format!("{id} of {:?}", records.client_name(owner)));
     Err(Failure::invalid(format!(
         "the storage holds {} commit(s) that the orchestrators do not know, such as {first}. If a backup was interrupted \
          at its very end, pruning continues once that backup has been repeated, or after {} days. If an orchestrator was \

@@ -1,6 +1,6 @@
 //! How attestation and measuring read: through a shared cache, and within a share of memory.
 //!
-//! Invariant: only the attestation and retention jobs are given the cache. It is not in `Context`, so storage checks,
+//! Invariant: only the attestation and retention tasks are given the cache. It is not in `Context`, so storage checks,
 //! marks, audits, scrubs and requests cannot reach it. A read through the cache decides nothing unless it succeeds and
 //! verifies. Otherwise the caller repeats it at the storage, and only that answer can make an object suspect or a
 //! snapshot incomplete.
@@ -60,7 +60,7 @@ impl Reads {
         Self { cache: Some(cache), spool: Arc::default(), spent: Some(Arc::default()) }
     }
 
-    /// For work that may use all of its job's memory.
+    /// For work that may use all of its task's memory.
     pub fn alone(cache: ReadCache) -> Self {
         Self { cache: Some(cache), spool: Arc::default(), spent: None }
     }

@@ -39,6 +39,7 @@ pub async fn submit(context: &Context, naming: &tokio::sync::Mutex<()>, call: wi
     // The next request may go to any orchestrator, so push to all reachable ones first. The others pull later.
     let (response, ()) =
         tokio::join!(context.peers.broadcast(push), context.acts.try_flush(&context.log, context.records.set()));
+    // The count includes this orchestrator.
     let kept = response.len() + 1;
     // The next keyset is made from this one, so it must not be lost with one disk.
     let voters = context.log.status().voters.len();
@@ -119,7 +120,10 @@ pub async fn list_clients(
     };
     let only_visible_client = calling_machine.or(caller.owns());
     Ok(match only_visible_client {
-        Some(own) => wire::Page::of(ledger.enrollment(&own).filter(|_| call.after < Some(own)).map(status)),
+        Some(own) => {
+            let enrollment = if call.after < Some(own) { ledger.enrollment(&own) } else { None };
+            wire::Page::of(enrollment.map(status))
+        }
         None => wire::Page::of(ledger.enrollments_after(call.after).map(status)),
     })
 }

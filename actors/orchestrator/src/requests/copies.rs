@@ -26,7 +26,7 @@ pub async fn run(context: &Context, call: wire::RunCopy) -> Result<u64, Failure>
     // No task would ever answer for a location that cannot be opened.
     context.secrets.location_store(&repository, Some(slot))?;
     let location = context.records.set().read().storage(&repository).and_then(|storage| storage.location(slot));
-    if (request.prune || request.read) && location.is_some_and(|it| it.storage.has(StorageFlag::Archive)) {
+    if (request.prune || request.read) && location.is_some_and(|location| location.storage.has(StorageFlag::Archive)) {
         return Err(Failure::invalid("this location archives its objects, so it can be neither read nor pruned"));
     }
     match propose_when_supported(context, Command::RequestCopy { repository, slot, request }).await? {

@@ -1,6 +1,6 @@
 //! Sends a backup to another orchestrator as soon as this one turns out to be cut off from the quorum or the storage.
 //!
-//! The requests to a silent storage would otherwise hold the client until each of them has timed out.
+//! The requests to a silent storage would otherwise block the client until each of them has timed out.
 
 use std::time::Duration;
 

@@ -132,7 +132,7 @@ pub async fn replace_keys(
             }
         };
         // A repeated request succeeds although the first one has spent its token.
-        if let Some(enrollment) = enrollment.filter(|_| is_applied) {
+        if is_applied && let Some(enrollment) = enrollment {
             probe::sometimes("a machine takes a client's place again, with the same keys");
             return check_revocation(enrollment).map(|()| enrollment.clone());
         }
@@ -177,7 +177,8 @@ pub fn secrets(context: &Context, caller: &Caller<'_>) -> Result<wire::LaterSecr
     let sealed =
         |client: ClientId| records.winner(&Subject::MemberSecrets(client)).map(|record| record.signed().clone());
     // They are also encrypted to the recovery kit, which a reader may have.
-    let member = caller.standing.reads_as().filter(|_| !matches!(caller.standing, control::Standing::Guest(_)));
+    let is_guest = matches!(caller.standing, control::Standing::Guest(_));
+    let member = if is_guest { None } else { caller.standing.reads_as() };
     Ok(wire::LaterSecrets { generations: member.and_then(sealed), index: index.to_bytes().to_vec() })
 }
 

@@ -12,7 +12,8 @@ use crate::context::Context;
 /// Tests whether the Object Lock periods of a location can be renewed, and reports its objects and bytes.
 pub async fn test(context: &Context, call: wire::TestLocks) -> Result<wire::LockTrial, Failure> {
     let store = context.secrets.location_store(&call.repository, Some(call.slot))?;
-    let location = context.records.set().read().storage(&call.repository).and_then(|it| it.location(call.slot));
+    let location =
+        context.records.set().read().storage(&call.repository).and_then(|storage| storage.location(call.slot));
     let location = location.ok_or_else(|| Failure::not_found("that copy was removed"))?;
     let report = store.locks(LockTask::Test).await.map_err(|error| refusal(&location.storage, &error))?;
     let mut trial = wire::LockTrial {

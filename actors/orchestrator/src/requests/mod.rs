@@ -216,7 +216,10 @@ impl Requests {
 impl Requests {
     /// Refuses a client that exceeds its rate limit on proposals.
     fn check_budget(&self, standing: &Standing, request: &Request) -> Result<(), Failure> {
-        let Some(client) = standing.client().filter(|_| is_replicated(request)) else { return Ok(()) };
+        let Some(client) = standing.client() else { return Ok(()) };
+        if !is_replicated(request) {
+            return Ok(());
+        }
         // A client that retries through an outage must not use up the budget for its next backup.
         if self.context.log.is_cut_off() {
             return Ok(());

@@ -65,14 +65,15 @@ pub async fn replica_review(context: &Context, call: wire::ReviewSnapshots) -> R
     let all = ledger.history(&call.client);
     let start =
         call.after.and_then(|after| all.iter().position(|snapshot| snapshot.id == after)).map_or(0, |at| at + 1);
-    let separated = ledger.enrollments().filter(|it| it.former.is_some_and(|former| former.client == call.client));
+    let separated =
+        ledger.enrollments().filter(|clone| clone.former.is_some_and(|former| former.client == call.client));
     Ok(wire::SnapshotReview {
         incarnation: ledger.incarnation(),
         statements: ledger.statements(&call.client),
         rules,
         hold,
         shares: ledger.shares(&call.client).shares.iter().filter(|share| share.expires > now).count() as u64,
-        separated: separated.take(SEPARATED_MAX).map(|it| records.client_name(it).to_owned()).collect(),
+        separated: separated.take(SEPARATED_MAX).map(|clone| records.client_name(clone).to_owned()).collect(),
         snapshots: wire::Page::of(all.into_iter().skip(start).map(reviewed)),
     })
 }
@@ -97,16 +98,12 @@ pub async fn order_prune(context: &Context, call: wire::OrderPrune) -> Result<()
     let PruneStatement { repository, action, .. } = PruneStatement::open(&call.statement)?;
     await_cluster_version(context, cluster_version::RETENTION).await?;
     let is_schedule_irreversible =
-        context.log.ledger().read().prune_schedule(&repository).1.is_some_and(|it| it.irreversible);
+        context.log.ledger().read().prune_schedule(&repository).1.is_some_and(|schedule| schedule.irreversible);
     match action {
         PruneAction::Enable(options) => check_deletion(context, &repository, options).await?,
         PruneAction::Run(options) => {
-            check_deletion(
-                context,
-                &repository,
-                PruneOptions { irreversible: options.irreversible || is_schedule_irreversible, ..options },
-            )
-            .await?;
+            let irreversible = options.irreversible || is_schedule_irreversible;
+            check_deletion(context, &repository, PruneOptions { irreversible, ..options }).await?;
         }
         PruneAction::Disable | PruneAction::Measure(_) | PruneAction::Reindex => {}
     }

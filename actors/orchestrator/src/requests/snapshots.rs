@@ -69,7 +69,9 @@ fn as_listed(ledger: &Ledger, snapshot: &SnapshotRecord) -> SnapshotRecord {
     if ledger.disposition_of(snapshot) == Some(Disposition::Pinned) {
         listed.more.set(SnapshotRecord::PINNED, &());
     }
-    let reuse = ledger.enrollment(&snapshot.client).and_then(|it| ledger.reuse(&snapshot.repository, &it.domain));
+    let reuse = ledger
+        .enrollment(&snapshot.client)
+        .and_then(|enrollment| ledger.reuse(&snapshot.repository, &enrollment.domain));
     if let Some(reuse) = reuse.filter(|reuse| reuse.pruning().is_pruned()) {
         listed.commit.segments.retain(|name| reuse.own().contains(&(snapshot.client, *name)));
     }

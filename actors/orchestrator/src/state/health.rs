@@ -17,7 +17,7 @@ use protocol::{
 /// The observations. Clones share them. None of these locks is held while another is taken.
 #[derive(Clone)]
 pub struct Observations {
-    /// The result of the health job's last round.
+    /// The result of the health task's last round.
     pub issues: Shared<Watchlist>,
     /// Whether this node led a quorum in that round, and found no time on which most clocks agree.
     pub clocks_disagree: Shared<bool>,

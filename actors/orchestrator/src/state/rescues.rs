@@ -21,9 +21,9 @@ use protocol::{
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(15);
 /// The longest time for which other work waits for a rescue. A copy's round waits longer for attestation.
 const RESCUE_TIMEOUT: Duration = Duration::from_secs(60);
-/// The pauses after a pass that has failed.
+/// The delays after a pass that has failed.
 const AFTER_FAILURE: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(600));
-/// The pauses while parts of a pack stay unreadable.
+/// The delays while parts of a pack stay unreadable.
 const AFTER_PARTIAL: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(24 * 3600));
 
 type DomainKey = (RepositoryId, DomainId);
@@ -71,7 +71,7 @@ struct Schedule {
     changed_at: Option<Duration>,
     /// The packs that the leader has tried to repair from the copies.
     repair_tried: BTreeSet<ObjectKey>,
-    /// The last pause after an incomplete pass, and its end.
+    /// The last delay after an incomplete pass, and its end.
     retry: Option<(Duration, Duration)>,
 }
 
@@ -103,9 +103,12 @@ impl Schedule {
         !has_copies || waited >= REPAIR_TIMEOUT || damage.packs().all(|pack| self.repair_tried.contains(&pack))
     }
 
-    /// Records a pass, and schedules a retry unless it was complete. The pause grows only while the damage is the same.
+    /// Records a pass, and schedules a retry unless it was complete. The delay grows only while the damage is the same.
     fn finish(&mut self, damage: Damage, pass: Pass, now: Duration) {
-        let previous = self.retry.filter(|_| damage == self.handled).map_or(Duration::ZERO, |(pause, _)| pause);
+        let previous = match self.retry {
+            Some((pause, _)) if damage == self.handled => pause,
+            _ => Duration::ZERO,
+        };
         let pause = match pass {
             Pass::Complete => None,
             Pass::Partial => Some(AFTER_PARTIAL.after(previous)),

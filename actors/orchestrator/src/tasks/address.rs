@@ -1,4 +1,4 @@
-//! The address job, which lets the orchestrators find each other again after their addresses change.
+//! The address task, which lets the orchestrators find each other again after their addresses change.
 //!
 //! `net::peers` handles the move of a single node. If all move at once, they can still reach the storage. So each
 //! writes its new address record there, and a node that reaches no peer reads the others' records.
@@ -32,7 +32,7 @@ const RECORDS_PER_PEER: usize = 8;
 /// The timeout of storage requests and name resolution.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Runs the job.
+/// Runs the task.
 pub async fn run(context: Context) {
     let mut work = Work { context, alone: 0, left: BTreeSet::new(), pause: 0 };
     loop {
@@ -130,7 +130,10 @@ impl Work {
             let records = self.context.records.set().read();
             records.winner(&Subject::Address(self.context.me)).cloned()
         };
-        let Some(record) = record.filter(|_| self.pause == 0) else { return };
+        let Some(record) = record else { return };
+        if self.pause > 0 {
+            return;
+        }
         let bytes = Bytes::from(address::encode(record.signed()));
         let name = address::name(record.version(), Sha256::of(&bytes));
         let path = format!("{}/{name}", address::prefix(&self.context.me));

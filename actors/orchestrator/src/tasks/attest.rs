@@ -1,4 +1,4 @@
-//! The attestation job: checks, with only keeper keys, that the storage has every chunk of a snapshot, and commits
+//! The attestation task: checks, with only keeper keys, that the storage has every chunk of a snapshot, and commits
 //! the result.
 //!
 //! It runs on the leader. Pending work is in the ledger, so the next leader resumes it.
@@ -46,7 +46,7 @@ const MARKER_AGE: Duration = Duration::from_secs(2);
 
 type ClientStorage = (ClientId, RepositoryId);
 
-/// Runs the job.
+/// Runs the task.
 pub async fn run(context: Context, cache: ReadCache) {
     let clock = context.env.clock.clone();
     let for_turns = context.clone();
@@ -55,7 +55,7 @@ pub async fn run(context: Context, cache: ReadCache) {
     });
     // The earliest time of each client's next attestation.
     let mut next_turn_at: BTreeMap<ClientStorage, Duration> = BTreeMap::new();
-    // The last log entry, if nobody was due after it. There may be 100,000 clients, so an idle job does not scan them.
+    // The last log entry, if nobody was due after it. There may be 100,000 clients, so an idle task does not scan them.
     let mut idle_at = None;
     loop {
         let now = clock.monotonic();

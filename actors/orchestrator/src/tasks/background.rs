@@ -1,4 +1,4 @@
-//! Runs a job's endless loop under the orchestrator's supervisor.
+//! Runs a task's endless loop under the orchestrator's supervisor.
 //!
 //! Invariant: if the loop ends or panics, its actor fails, so that the orchestrator reopens all of its parts.
 
@@ -10,8 +10,7 @@ use ractor::{Actor, ActorCell, ActorProcessingErr, ActorRef};
 /// Starts `work`, which is called `name` in errors.
 pub async fn start(name: &'static str, supervisor: &ActorCell, work: BoxFuture<'static, ()>) -> Result<(), Failure> {
     let tasks = Tasks::new();
-    let job = Job(name);
-    let started = Actor::spawn_linked(None, job, tasks.clone(), supervisor.clone()).await;
+    let started = Actor::spawn_linked(None, Job(name), tasks.clone(), supervisor.clone()).await;
     let (actor, _) = started.map_err(|error| Failure::internal(format!("cannot start {name}: {error}")))?;
     let ended = Ended(actor);
     tasks.spawn(async move {
@@ -60,7 +59,7 @@ mod tests {
 
     use super::*;
 
-    /// Starts a job that panics. Like the orchestrator, it restarts the job only after `ActorFailed`.
+    /// Starts a task that panics. Like the orchestrator, it restarts the task only after `ActorFailed`.
     struct Supervisor(mpsc::Sender<()>);
 
     impl Actor for Supervisor {
@@ -72,9 +71,9 @@ mod tests {
             let runs = self.0.clone();
             let work = async move {
                 runs.send(()).await.unwrap();
-                panic!("a bug in the job");
+                panic!("a bug in the task");
             };
-            Ok(start("the job", &myself.get_cell(), Box::pin(work)).await?)
+            Ok(start("the task", &myself.get_cell(), Box::pin(work)).await?)
         }
 
         async fn handle_supervisor_evt(

@@ -1,4 +1,4 @@
-//! The leader's job of keeping copies complete, and of scrubbing and repairing every location.
+//! The leader's work of keeping copies complete, and of scrubbing and repairing every location.
 //!
 //! A round is one comparison of a copy with the primary, which sends each side the objects that it lacks.
 //!
@@ -27,16 +27,16 @@ use crate::{
 };
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// The pause after a first failure. Each further one doubles it.
+/// The delay after a first failure. Each further one doubles it.
 const PAUSE_MIN: Duration = Duration::from_secs(5);
-/// The longest pause after a run that failed, and may have cost many requests.
+/// The longest delay after a run that failed, and may have cost many requests.
 const PAUSE_MAX: Duration = Duration::from_secs(3600);
-/// The longest pause while a location is offline, so that a disk is noticed soon after it is plugged in.
+/// The longest delay while a location is offline, so that a disk is noticed soon after it is plugged in.
 const OFFLINE_PAUSE_MAX: Duration = Duration::from_secs(60);
 
 type LocationKey = (RepositoryId, Slot);
 
-/// The last pause after a failure, and its end by the monotonic clock.
+/// The last delay after a failure, and its end by the monotonic clock.
 #[derive(Default)]
 struct Retry {
     pause: Duration,
@@ -65,7 +65,8 @@ pub async fn run(context: Context) {
             !task.is_finished()
         });
         for (key, storage) in wanted {
-            let start = || (storage.clone(), tasks.spawn(Box::pin(maintain(context.clone(), storage, key.1))));
+            let (_, slot) = key;
+            let start = || (storage.clone(), tasks.spawn(Box::pin(maintain(context.clone(), storage, slot))));
             running.entry(key).or_insert_with(start);
         }
     }
@@ -94,7 +95,9 @@ fn locations(context: &Context) -> BTreeMap<LocationKey, Storage> {
     for storage in records.storages() {
         // A person can have a storage read that has no locations.
         if storage.has_locations() || ledger.location_state(&storage.repository, 0).requested > 0 {
-            wanted.extend(storage.locations().iter().map(|it| ((storage.repository, it.slot), storage.clone())));
+            for location in storage.locations() {
+                wanted.insert((storage.repository, location.slot), storage.clone());
+            }
         }
     }
     wanted
@@ -162,7 +165,7 @@ async fn run_when_due(task: &Task) -> Result<Infallible, Failure> {
     }
 }
 
-/// Does the work that is due. The error includes the longest pause before the next attempt.
+/// Does the work that is due. The error includes the longest delay before the next attempt.
 async fn run_if_online(
     task: &Task,
     due: Due,
@@ -198,10 +201,10 @@ fn due(task: &Task, state: &LocationState, memory: &Memory) -> Due {
 /// Whether the primary has damage that a round did not try to repair, or has regained data that the round lacked.
 fn has_damage_changed(task: &Task, round: &LastRound) -> bool {
     let have_suspects_changed = !task.suspects().keys().eq(&round.damage.suspects);
-    have_suspects_changed || !round.damage.is_harmless() && task.known_damage() != round.damage
+    have_suspects_changed || (!round.damage.is_harmless() && task.known_damage() != round.damage)
 }
 
-/// Repairs each of the primary's objects as soon as it becomes suspect. The rest are tried again with growing pauses,
+/// Repairs each of the primary's objects as soon as it becomes suspect. The rest are tried again with growing delays,
 /// and after each round, which shows that a copy is online.
 async fn repair_suspects(task: &Task) -> Infallible {
     let clock = &*task.context.env.clock;

@@ -1,6 +1,6 @@
 //! Logs enrollments, finished and failed backups, pauses and admin actions, one line each, as they appear in this node's ledger.
 //!
-//! Invariant: what happened before the job started is not logged, so neither the replay of the Raft log nor a rebuild
+//! Invariant: what happened before the task started is not logged, so neither the replay of the Raft log nor a rebuild
 //! repeats old events. Names are written as quoted fields, and never as a part of the message.
 
 use std::{collections::BTreeMap, time::Duration};
@@ -15,13 +15,13 @@ use protocol::{
 
 use crate::{context::Context, rounds};
 
-/// The pause between two attempts to catch up with the cluster.
+/// The delay between two attempts to catch up with the cluster.
 const SYNC_PAUSE: Duration = Duration::from_secs(2);
-/// The pause after a pass over the ledger. A pass visits every client, so the pause grows with their number.
+/// The delay after a pass over the ledger. A pass visits every client, so the delay grows with their number.
 const PAUSE: Duration = Duration::from_millis(200);
 const PAUSE_PER_CLIENT: Duration = Duration::from_micros(200);
 
-/// Runs the job.
+/// Runs the task.
 pub async fn run(context: Context) {
     let clock = &*context.env.clock;
     let log = &context.log;
@@ -145,7 +145,9 @@ impl Logged {
         let runs = ledger.kept_runs(client);
         for kept in &runs[runs.partition_point(|kept| kept.change <= logged.change)..] {
             logged.change = kept.change;
-            if let Some(cause) = kept.record.run.failed.filter(|_| is_failure(&kept.record)) {
+            if let Some(cause) = kept.record.run.failed
+                && is_failure(&kept.record)
+            {
                 tracing::info!(
                     target: "events",
                     name = records.client_name(enrollment),
@@ -158,7 +160,9 @@ impl Logged {
         }
 
         let paused = paused_until(ledger, client);
-        if let Some(until) = paused.filter(|_| paused > logged.paused) {
+        if let Some(until) = paused
+            && paused > logged.paused
+        {
             let name = records.client_name(enrollment);
             tracing::info!(target: "events", name, client = client.short(), %until, "client paused");
         }

@@ -19,13 +19,13 @@ use crate::{
     rounds,
 };
 
-/// The pause between two rounds of checks. A full storage must be alerted within a minute.
+/// The delay between two rounds of checks. A full storage must be alerted within a minute.
 const INTERVAL: Duration = Duration::from_secs(10);
 /// The interval at which the progress of backups is passed on.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Runs the job.
+/// Runs the task.
 pub async fn run(context: Context) {
     tokio::join!(Box::pin(check_regularly(&context)), Box::pin(watch_copies(&context)), share_progress(&context));
 }

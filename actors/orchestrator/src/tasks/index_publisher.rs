@@ -103,15 +103,16 @@ impl Work {
     /// Gives a turn to each domain that is not backing off after a failure.
     async fn round(&self) {
         for domain_key in self.context.stored_domains() {
+            let (repository, domain) = domain_key;
             let now = || self.context.env.clock.monotonic();
             if self.memory(|memory| memory.rests.get(&domain_key).is_some_and(|(until, _)| *until > now())) {
                 continue;
             }
-            let Err(failure) = self.turn(domain_key.0, domain_key.1).await else {
+            let Err(failure) = self.turn(repository, domain).await else {
                 self.memory(|memory| memory.rests.remove(&domain_key));
                 continue;
             };
-            tracing::warn!(%failure, domain = domain_key.1.short(), "cannot publish index segments");
+            tracing::warn!(%failure, domain = domain.short(), "cannot publish index segments");
             self.memory(|memory| match failure.code {
                 // The next turn takes a new claim.
                 Code::Fenced => {}
@@ -140,6 +141,7 @@ impl Work {
             clear_intact(&DomainStore::open(&self.context, repository, domain)?, Reread::Sample).await?;
         }
         if self.memory(|memory| is_due(&memory.compare_at)) || probe::buggify(Point::ComparisonEarly) {
+            // This earlier time stays if the comparison fails.
             self.memory(|memory| memory.compare_at.insert(domain_key, now + COMPARISON_AGAIN));
             inventory::check_all(&self.context, repository, domain).await?;
             self.memory(|memory| memory.compare_at.insert(domain_key, now + COMPARISON_INTERVAL));

@@ -24,7 +24,7 @@ use crate::{
     retention::{history, signed_dates},
 };
 
-/// The pause after the start, and between a finding and its confirmation, in seconds.
+/// The delay after the start, and between a finding and its confirmation, in seconds.
 const PAUSE_SECS: usize = 3600;
 /// The time between two checks of the expired snapshots.
 const EXPIRIES_INTERVAL: Duration = Duration::from_secs(86_400);
@@ -39,7 +39,7 @@ fn pause() -> Duration {
 #[derive(Default)]
 struct Check {
     next: Duration,
-    /// The pause after the last attempt, if that failed. It doubles, because a provider may charge for every read.
+    /// The delay after the last attempt, if that failed. It doubles, because a provider may charge for every read.
     backoff: Duration,
     is_suspected: bool,
     problem: Option<String>,
@@ -58,7 +58,7 @@ impl Check {
                 // A confirmed problem is checked again daily, whatever the usual interval is.
                 self.next = now + EXPIRIES_INTERVAL;
             }
-            // A first finding leaves `next` in the past, so that the check is repeated after one pause to confirm it.
+            // A first finding leaves `next` in the past, so that the check is repeated after one delay to confirm it.
             Ok(Some(_)) => self.is_suspected = true,
             Err(failure) => {
                 self.backoff = Backoff::new(2 * pause(), interval / 2).after(previous_backoff);

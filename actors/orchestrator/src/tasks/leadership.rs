@@ -12,12 +12,12 @@ const QUORUM_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval while a leader is known but not its quorum, as just after an election.
 const UNSETTLED_INTERVAL: Duration = Duration::from_millis(200);
 const STORAGE_INTERVAL: Duration = Duration::from_secs(5);
-/// The pause after the orchestrators have compared their storages, because providers charge for each request.
+/// The delay after the orchestrators have compared their storages, because providers charge for each request.
 const COMPARISON_PAUSE: Duration = Duration::from_secs(30);
 /// Longer than the timeout of a request to a storage.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Runs the job.
+/// Runs the task.
 pub async fn run(context: Context) {
     tokio::join!(follow_quorum(&context), Box::pin(follow_storages(&context)));
 }
@@ -83,12 +83,15 @@ impl Logged {
         }
 
         let quorum = context.log.quorum();
-        let election = quorum.leader.filter(|_| quorum.has_quorum()).map(|leader| (status.term, leader));
-        if let Some((term, voter)) = election.filter(|_| election != self.election) {
+        let term = status.term;
+        if let Some(voter) = quorum.leader
+            && quorum.has_quorum()
+            && self.election != Some((term, voter))
+        {
             let roster = context.records.set().read().roster();
             let leader = roster.into_iter().find(|node| node.voter == voter).map(|node| node.name);
             tracing::info!(target: "events", leader, term, "a leader has been elected");
-            self.election = election;
+            self.election = Some((term, voter));
         }
 
         let is_cut_off = context.log.is_cut_off() && context.log.takes_part();

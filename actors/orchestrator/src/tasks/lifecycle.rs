@@ -8,10 +8,10 @@ use futures_util::future::join_all;
 
 use crate::{context::Context, health::storages};
 
-/// The pause between two looks for a storage whose check is due.
+/// The delay between two looks for a storage whose check is due.
 const INTERVAL: Duration = Duration::from_secs(5);
 
-/// The loop of the job.
+/// The loop of the task.
 pub async fn run(context: Context) {
     loop {
         let stores = storages::stores(&context);

@@ -15,7 +15,7 @@ use protocol::{backoff::Backoff, wire::LockStatus};
 
 use crate::{context::Context, health, marker_check::VerifiedStore, rounds};
 
-/// The pause between two looks for a change of the leader or of a storage's record.
+/// The delay between two looks for a change of the leader or of a storage's record.
 const CHANGE_INTERVAL: Duration = Duration::from_secs(3);
 /// The time between two readings of the marker's lock. Locks count in days, and providers charge for requests.
 const MARKER_INTERVAL: Duration = Duration::from_secs(3600);
@@ -25,10 +25,10 @@ const UNREADABLE_MAX: Duration = Duration::from_secs(86_400);
 const RECHECK: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(45));
 /// The time between two samples, each of which lists the whole repository.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(86_400);
-/// The pause after a pass or a sample that did not succeed, since each may cost a request for every object.
+/// The delay after a pass or a sample that did not succeed, since each may cost a request for every object.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(30), Duration::from_secs(12 * 3600));
 
-/// The loop of the job.
+/// The loop of the task.
 pub async fn run(context: Context) {
     loop {
         let stores = health::locks::stores(&context);
@@ -61,7 +61,7 @@ async fn changed(context: &Context, stores: &[Arc<VerifiedStore>], leads: bool) 
     }
 }
 
-/// The pauses between the attempts at an expensive task. Times are by the monotonic clock.
+/// The delays between the attempts at an expensive task. Times are by the monotonic clock.
 #[derive(Default)]
 struct Attempts {
     pause: Duration,

@@ -1,4 +1,4 @@
-//! An orchestrator's background jobs.
+//! An orchestrator's background tasks.
 
 pub mod address;
 pub mod alerts;

@@ -1,4 +1,4 @@
-//! The leader's job of pruning and measuring. The ledger says what is due, so the next leader goes on with it.
+//! The leader's task that prunes and measures. The ledger says what is due, so the next leader goes on with it.
 
 use std::{collections::BTreeMap, convert::Infallible, mem::discriminant, time::Duration};
 
@@ -24,7 +24,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(2);
 const QUOTA_INTERVAL: Duration = Duration::from_secs(10);
 /// The time after which a run that waits for backups asks whether the storage is full, and then asks again.
 const FULL_CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// The longest pause after a failure. Each is twice the one before.
+/// The longest delay after a failure. Each is twice the one before.
 const REST_MAX: Duration = Duration::from_secs(600);
 /// The time after which a measurement for a quota is tried again, and the number of times that failures double it.
 const MEASURE_AGAIN: Duration = Duration::from_secs(3600);
@@ -79,14 +79,15 @@ pub async fn run(context: Context) {
                 tracing::warn!(%failure, domain = key.1.short(), "cannot restart the backups that wait for space");
             }
             let may_measure = has_quota && memory.measure_after <= clock.monotonic();
-            let Some(task) = due(&context, key, may_measure).filter(|_| memory.rest_until <= clock.monotonic()) else {
+            let Some(task) = due(&context, key, may_measure) else { continue };
+            if clock.monotonic() < memory.rest_until {
                 continue;
-            };
+            }
             match Box::pin(perform(&context, key, task, memory)).await {
                 Ok(()) => {
                     memory.failures = 0;
-                    has_advanced |=
-                        due(&context, key, false).is_some_and(|next| discriminant(&next) != discriminant(&task));
+                    let next_task = due(&context, key, false);
+                    has_advanced |= next_task.is_some_and(|next| discriminant(&next) != discriminant(&task));
                 }
                 Err(failure) => Box::pin(handle_failure(&context, key, task, memory, failure)).await,
             }
@@ -97,16 +98,21 @@ pub async fn run(context: Context) {
 /// The next prune task of a domain, if this node leads and one is due. Without one, `may_measure` allows a measurement
 /// if the last one is missing or old.
 fn due(context: &Context, (repository, domain): DomainKey, may_measure: bool) -> Option<PruneTask> {
-    let now = context.log.time().filter(|_| context.log.leads())?;
+    let now = context.log.time()?;
+    if !context.log.leads() {
+        return None;
+    }
     let ledger = context.log.ledger().read();
     if ledger.cluster_version() < cluster_version::RETENTION || ledger.is_importing() {
         return None;
     }
-    ledger.prune_task(&repository, &domain, now).or_else(|| {
-        let reuse = ledger.reuse(&repository, &domain).filter(|_| may_measure)?;
-        let is_stale = reuse.usage().is_none_or(|usage| usage.at.plus_secs(limits::PRUNE_INTERVAL_SECS) <= now);
-        is_stale.then_some(PruneTask::Measure(0, PruneOptions::default()))
-    })
+    let task = ledger.prune_task(&repository, &domain, now);
+    if task.is_some() || !may_measure {
+        return task;
+    }
+    let reuse = ledger.reuse(&repository, &domain)?;
+    let is_stale = reuse.usage().is_none_or(|usage| usage.at.plus_secs(limits::PRUNE_INTERVAL_SECS) <= now);
+    is_stale.then_some(PruneTask::Measure(0, PruneOptions::default()))
 }
 
 /// Closes the leases that a run waits for, if the storage is full. Their backups wait for the space that the run would
@@ -118,7 +124,8 @@ async fn restart_stuck_backups(context: &Context, key: DomainKey, memory: &mut M
         return Ok(());
     }
     let now = context.env.clock.monotonic();
-    if now < *memory.full_check_at.get_or_insert(now + FULL_CHECK_INTERVAL) {
+    let full_check_at = *memory.full_check_at.get_or_insert(now + FULL_CHECK_INTERVAL);
+    if now < full_check_at {
         return Ok(());
     }
     memory.full_check_at = None;
@@ -157,7 +164,7 @@ async fn perform(context: &Context, key: DomainKey, task: PruneTask, memory: &mu
     }
     let activity = Activity::default();
     // A new run takes a new claim, and its later phases continue under it.
-    let continued_claim = memory.claim.filter(|_| !matches!(task, PruneTask::Start(_)));
+    let continued_claim = if matches!(task, PruneTask::Start(_)) { None } else { memory.claim };
     let run = Run::open(context, key, continued_claim, &activity).await?;
     memory.claim = Some(run.claim);
     let work = async {
@@ -189,7 +196,7 @@ async fn report(context: &Context, run: &Run<'_>, activity: &Activity) -> Infall
     }
 }
 
-/// Pauses after a failure. One that persists ends the run, so that a person hears of it and purging is never blocked.
+/// Backs off after a failure. One that persists ends the run, so that a person hears of it and purging is never blocked.
 async fn handle_failure(context: &Context, key: DomainKey, task: PruneTask, memory: &mut Memory, failure: Failure) {
     tracing::warn!(%failure, domain = key.1.short(), ?task, "pruning failed");
     let now = context.env.clock.monotonic();

@@ -1,4 +1,4 @@
-//! The leader's job of rescuing the intact chunks of damaged packs. It is a job of its own, because a read of a failing
+//! The leader's task that rescues the intact chunks of damaged packs. It is a task of its own, because a read of a failing
 //! disk may hang.
 
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::{
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Runs the job.
+/// Runs the task.
 pub async fn run(context: Context) {
     let clock = &*context.env.clock;
     loop {

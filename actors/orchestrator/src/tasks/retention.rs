@@ -1,4 +1,4 @@
-//! The leader's job of expiring snapshots. It evaluates a client when its snapshots or the policies have changed, and
+//! The leader's task that expires snapshots. It evaluates a client when its snapshots or the policies have changed, and
 //! once a day.
 
 use std::{collections::BTreeMap, time::Duration};
@@ -18,7 +18,7 @@ use crate::{
     rounds,
 };
 
-/// The pause between two rounds: about this long, or this many times as long as a round took if that is longer.
+/// The delay between two rounds: about this long, or this many times as long as a round took if that is longer.
 const INTERVAL: Duration = Duration::from_secs(2);
 const REST_FACTOR: u32 = 10;
 /// The time after which a client is evaluated again although nothing has changed, and after a failure.
@@ -38,7 +38,7 @@ struct Counts {
 
 impl Counts {
     fn of(ledger: &Ledger, client: &ClientId) -> Self {
-        let expired = ledger.forgotten(client).filter(|it| retention::is_expired(it)).count();
+        let expired = ledger.forgotten(client).filter(|forgotten| retention::is_expired(forgotten)).count();
         Self { visible: ledger.snapshots_count(client), expired }
     }
 
@@ -73,7 +73,7 @@ impl Inputs {
             missing_data: ledger.incomplete_snapshots(client).len(),
             recovering: ledger
                 .reported(client)
-                .and_then(|it| it.report.unfinished_recovery())
+                .and_then(|reported| reported.report.unfinished_recovery())
                 .map_or(0, |ids| ids.len()),
         }
     }
@@ -92,7 +92,7 @@ struct Evaluated {
     next: Duration,
 }
 
-/// The job's in-memory state, which is safe to lose.
+/// The task's in-memory state, which is safe to lose.
 #[derive(Default)]
 struct Memory {
     evaluated: BTreeMap<ClientId, Evaluated>,
@@ -175,7 +175,7 @@ impl Memory {
                     let inputs = Inputs::of((&records, &ledger), &client, counts);
                     let last = self.evaluated.get(&client);
                     let is_current = last.is_some_and(|last| last.inputs == inputs && now < last.next);
-                    let has_work = has_rules && counts.visible > 1 || counts.expired > 0;
+                    let has_work = (has_rules && counts.visible > 1) || counts.expired > 0;
                     if !is_current && has_work {
                         due.push((client, ledger.snapshot_newest(&client).map(|snapshot| snapshot.repository)));
                     }

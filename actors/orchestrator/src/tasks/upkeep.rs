@@ -1,4 +1,4 @@
-//! The periodic maintenance job. On the leader it commits a newer keyset, adjusts the voters to it, raises the cluster
+//! The periodic maintenance task. On the leader it commits a newer keyset, adjusts the voters to it, raises the cluster
 //! version and closes expired leases. On every orchestrator it gives shared secrets and enrollment secrets to new
 //! orchestrators, erases enrollment secrets that are no longer needed, closes connections whose key is no longer
 //! authorized, and wakes the clients that watch for changes.
@@ -42,9 +42,9 @@ pub async fn run(context: Context, service: Arc<dyn Service>) {
     }
 }
 
-/// Applies record changes. It is a separate job, because a revocation must not wait for a quorum as the rounds do.
+/// Applies record changes. It is a separate task, because a revocation must not wait for a quorum as the rounds do.
 pub fn follow_records(context: Context, service: Arc<dyn Service>) -> impl Future<Output = ()> {
-    // Subscribe before the job first runs, so that no change is missed.
+    // Subscribe before the task first runs, so that no change is missed.
     let mut changes = context.records.changes();
     async move {
         while changes.changed().await.is_ok() {
@@ -52,7 +52,7 @@ pub fn follow_records(context: Context, service: Arc<dyn Service>) -> impl Futur
             context.configurations.update(&context.records.set().read());
             context.notify_fleet();
         }
-        // The records close during shutdown, which must not count as a failure of this job.
+        // The records close during shutdown, which must not count as a failure of this task.
         std::future::pending().await
     }
 }

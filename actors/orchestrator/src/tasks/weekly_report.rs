@@ -1,4 +1,4 @@
-//! The leader's job that sends the weekly report. `control::report::weekly` decides who is owed one.
+//! The leader's task that sends the weekly report. `control::report::weekly` decides who is owed one.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -18,11 +18,11 @@ use crate::{context::Context, delivery, report, rounds};
 
 const INTERVAL: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// The first and the longest pause before a failed delivery is repeated.
+/// The first and the longest delay before a failed delivery is repeated.
 const PAUSE_FIRST: Duration = Duration::from_secs(30);
 const PAUSE_MAX: Duration = Duration::from_secs(3600);
 
-/// Runs the job.
+/// Runs the task.
 pub async fn run(context: Context) {
     let mut job = Job { context, attempts: BTreeMap::new() };
     loop {
@@ -53,9 +53,7 @@ impl Job {
     /// Sends last week's report to each target that is owed one and is not backing off, and commits the deliveries.
     async fn round(&mut self) -> Result<(), Failure> {
         let context = self.context.clone();
-        let Some(week) = context.log.time().filter(|_| context.log.leads()).map(weekly::last_week) else {
-            return Ok(());
-        };
+        let Some(week) = self.week_to_report() else { return Ok(()) };
         // A new leader may not have applied its predecessor's last entries yet.
         if self.owed(week).is_empty() || context.log.sync().await.is_err() || !context.log.leads() {
             return Ok(());
@@ -80,6 +78,12 @@ impl Job {
         Ok(())
     }
 
+    /// The last week by cluster time. `None` unless this node leads and knows that time.
+    fn week_to_report(&self) -> Option<ReportPeriod> {
+        let now = self.context.log.time()?;
+        self.context.log.leads().then(|| weekly::last_week(now))
+    }
+
     fn owed(&self, week: ReportPeriod) -> Vec<Target> {
         let records = self.context.records.set().read();
         let ledger = self.context.log.ledger().read();
@@ -88,8 +92,7 @@ impl Job {
 
     /// The names of the targets that are still owed a report, and whose last delivery has failed.
     fn failing(&self) -> Vec<String> {
-        let log = &self.context.log;
-        let Some(week) = log.time().filter(|_| log.leads()).map(weekly::last_week) else { return Vec::new() };
+        let Some(week) = self.week_to_report() else { return Vec::new() };
         let owed = self.owed(week).into_iter().map(|target| target.name);
         owed.filter(|name| matches!(self.attempts.get(name), Some(Attempt::Failed { .. }))).collect()
     }

@@ -179,6 +179,7 @@ impl RaftNetwork<TypeConfig> for Voter {
         let vote = request.vote;
         let prev_log_id = request.prev_log_id;
         let last = last_of(&request);
+        // A resend waits for the transfer in flight. Its heartbeat shows meanwhile that both sides are alive.
         let heartbeat = running_transfer.is_some().then(|| {
             probe::sometimes("entries travel for longer than a heartbeat interval");
             AppendEntriesRequest { vote, prev_log_id, leader_commit: request.leader_commit, entries: Vec::new() }
@@ -328,6 +329,7 @@ pub async fn take(
     } else if matches!(message, Message::Snapshot(_)) {
         return Err(Failure::denied("only the leader may send a Raft snapshot"));
     }
+    // A sender that knows no majority time sends zero.
     if time != UnixMillis::default() {
         network.clocks.record_majority(time);
     }

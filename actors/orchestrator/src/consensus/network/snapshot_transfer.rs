@@ -260,7 +260,8 @@ impl Arrivals {
         }
         let is_same_transfer = |begun: &&mut Arriving| (begun.vote, begun.last) == (vote, last);
         if matches!(ask, Ask::List(0)) {
-            if raft.metrics().borrow().snapshot >= last {
+            let is_already_installed = raft.metrics().borrow().snapshot >= last;
+            if is_already_installed {
                 *arriving = None;
                 return Ok(Ok(Answer::Over(vote)));
             }
@@ -361,6 +362,7 @@ impl Arriving {
     /// Appends a piece, and decodes the changes that it completes.
     fn read(&mut self, number: u64, bytes: Vec<u8>) -> Answer {
         if number != self.pieces {
+            // An earlier piece is a harmless repetition, but a later one would leave a gap.
             return if number < self.pieces { Answer::Taken } else { Answer::Lost };
         }
         self.pieces += 1;

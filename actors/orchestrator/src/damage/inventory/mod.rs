@@ -82,7 +82,9 @@ pub async fn check_shared(
     if history.checked_at.is_some_and(|began| began > requested_at) {
         return Ok(());
     }
-    if let Some(last) = history.checked_at.filter(|_| prefetched.is_crowded) {
+    if prefetched.is_crowded
+        && let Some(last) = history.checked_at
+    {
         let clock = &context.env.clock;
         clock.sleep((last + CROWDED_INTERVAL).saturating_sub(clock.monotonic())).await;
     }
@@ -155,7 +157,7 @@ pub(super) fn newest_objects(
 /// Whether a snapshot's commit may be absent for good, as it is after a rebuild from a copy that never received it.
 fn is_given_up(ledger: &control::Ledger, snapshot: &SnapshotRecord) -> bool {
     let forgotten = ledger.disposition_of(snapshot).and_then(|disposition| disposition.forgotten().copied());
-    forgotten.is_some_and(|it| it.purged.is_some() || it.by == ForgottenBy::Rebuild)
+    forgotten.is_some_and(|forgotten| forgotten.purged.is_some() || forgotten.by == ForgottenBy::Rebuild)
 }
 
 /// Returns the commit objects of the domain's newest snapshots.
@@ -172,7 +174,7 @@ fn newest_own(context: &Context, store: &DomainStore, client: ClientId) -> (Vec<
         let ledger = context.log.ledger().read();
         ledger
             .newest_of(&client, &store.repository)
-            .filter(|it| !is_given_up(&ledger, it))
+            .filter(|snapshot| !is_given_up(&ledger, snapshot))
             .take(OWN_SNAPSHOTS_CHECKED)
             .cloned()
             .collect()
@@ -250,9 +252,10 @@ async fn check_newest(
     let (already_suspect, mut unchecked): (Vec<ExpectedObject>, Vec<ExpectedObject>) =
         newest.into_iter().partition(|expected| suspect_keys.contains(&expected.key));
     let now = store.env.clock.monotonic();
-    unchecked.retain(|expected| !expected.was_read);
-    unchecked
-        .retain(|expected| !prefetched.length(&expected.key, now).is_some_and(|len| expected.is_plausible_len(len)));
+    let is_confirmed = |expected: &ExpectedObject| {
+        expected.was_read || prefetched.length(&expected.key, now).is_some_and(|len| expected.is_plausible_len(len))
+    };
+    unchecked.retain(|expected| !is_confirmed(expected));
 
     let CheckResult { bad, inconclusive } = check_objects(store, unchecked).await?;
     // An earlier check may have marked objects as suspect without finishing the full comparison.

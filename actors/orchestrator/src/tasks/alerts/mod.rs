@@ -1,4 +1,4 @@
-//! The leader's alert job: detects health issues and delivers alerts. The other orchestrators send `reminders`.
+//! The leader's alert task: detects health issues and delivers alerts. The other orchestrators send `reminders`.
 //!
 //! Invariant: a delivery is committed only after the target has acknowledged it. Losing the leader in between causes a
 //! duplicate message with the same ids.
@@ -39,12 +39,12 @@ use crate::{
     rounds,
 };
 
-/// The pause between two rounds: about this long, or this many times as long as a round took if that is longer.
+/// The delay between two rounds: about this long, or this many times as long as a round took if that is longer.
 const INTERVAL: Duration = Duration::from_secs(3);
 const REST_FACTOR: u32 = 20;
-/// In a large fleet the pause is at least this long for each client, which takes microseconds unless it has changed.
+/// In a large fleet the delay is at least this long for each client, which takes microseconds unless it has changed.
 const REST_PER_CLIENT: Duration = Duration::from_millis(1);
-/// The limit on that pause, because a full storage must be alerted within a minute.
+/// The limit on that delay, because a full storage must be alerted within a minute.
 const FLEET_REST_MAX: Duration = Duration::from_secs(30);
 /// The number of clients evaluated under one lock of the ledger.
 const AT_ONCE: usize = 500;
@@ -55,11 +55,11 @@ const TAGS_MAX: usize = 16;
 /// Alerts in one message: a fleet that fails as one is a few messages.
 const NOTICE_MAX: usize = 1000;
 
-/// This node's observations and sent reminders. They outlive the job, so a leader cannot reset timers by crashing it.
+/// This node's observations and sent reminders. They outlive the task, so a leader cannot reset timers by crashing it.
 #[derive(Clone, Default)]
 pub struct Seen(Arc<Mutex<reminders::State>>);
 
-/// Runs the job.
+/// Runs the task.
 pub async fn run(context: Context, seen: Seen) {
     let judge = Judge::new(context.health.summaries.clone());
     let mut watch = Watch { context, judge, backlogs: Vec::new(), outages: Outages::default() };
@@ -105,7 +105,7 @@ fn unowned(about: String, issue: HealthIssue) -> Condition {
 }
 
 impl Watch {
-    /// Runs one round, and returns the pause before the next.
+    /// Runs one round, and returns the delay before the next.
     async fn round(&mut self, seen: &mut reminders::State) -> Result<Duration, Failure> {
         let context = self.context.clone();
         let is_enabled = self.are_alerts_enabled();
@@ -165,6 +165,7 @@ impl Watch {
                 .await;
                 self.outages = outages;
             }
+            // No client can be judged without cluster time.
             None => unknown.extend(IssueKind::ALL),
         }
 
@@ -193,11 +194,8 @@ impl Watch {
                         let tags = std::mem::take(&mut health.tags);
                         let joined = ledger.corrected(enrollment.at);
                         let newest = ledger.snapshot_newest(&enrollment.client).map(|newest| newest.commit.lease);
-                        judged(
-                            (&records, &ledger),
-                            Case { enrollment, joined, newest, tags, jobs: health.jobs(), terms: &terms },
-                            health,
-                        );
+                        let case = Case { enrollment, joined, newest, tags, jobs: health.jobs(), terms: &terms };
+                        judged((&records, &ledger), case, health);
                     }
                 }
             }
@@ -250,7 +248,7 @@ impl Watch {
     }
 
     fn targets(&self) -> Vec<(Target, Channel)> {
-        self.context.records.set().read().targets().map(|(it, to)| (it.clone(), to.clone())).collect()
+        self.context.records.set().read().targets().map(|(target, channel)| (target.clone(), channel.clone())).collect()
     }
 
     async fn commit(&self, changes: &[AlertChange]) -> Result<(), Failure> {

@@ -64,9 +64,13 @@ impl Watch {
         // Without a quorum, this node has no cluster time and counts as cut off.
         let time = context.log.sync().await.ok().and(context.log.time());
 
-        let cut_off = self.of_itself(issues::cut_off());
-        let cut_off = cut_off.filter(|_| time.is_none()).map(|condition| (condition, CUT_OFF));
-        state.of_itself.note(cut_off.into_iter().collect(), 0, (began, context.now()));
+        let mut own_conditions = Vec::new();
+        if time.is_none()
+            && let Some(cut_off) = self.of_itself(issues::cut_off())
+        {
+            own_conditions.push((cut_off, CUT_OFF));
+        }
+        state.of_itself.note(own_conditions, 0, (began, context.now()));
         self.send_reminders(&mut state.of_itself, |_| true).await;
 
         let mut pause = INTERVAL;
@@ -74,7 +78,8 @@ impl Watch {
             let (conditions, took) = self.critical_conditions(&mut state.sightings, time).await;
             state.of_clients.note(conditions, rank, (began, time));
             state.of_clients.adopt_ids(&context.log.ledger().read());
-            self.send_reminders(&mut state.of_clients, |it| !context.records.set().read().holds_back(it, time)).await;
+            let should_send = |alert: &Alert| !context.records.set().read().holds_back(alert, time);
+            self.send_reminders(&mut state.of_clients, should_send).await;
             pause = pause.max(took * REST_FACTOR);
         }
         state.next_check = context.env.clock.monotonic() + pause;
@@ -179,11 +184,8 @@ impl Watch {
     /// Alerts immediately, and only once, if a leader has sent this node a forged ledger.
     pub(super) async fn alert_on_forgery(&self, state: &mut State) {
         let Some(condition) = self.context.forgery().and_then(|issue| self.of_itself(issue)) else { return };
-        state.forgery.note(
-            vec![(condition, Duration::ZERO)],
-            0,
-            (self.context.env.clock.monotonic(), self.context.now()),
-        );
+        let now = (self.context.env.clock.monotonic(), self.context.now());
+        state.forgery.note(vec![(condition, Duration::ZERO)], 0, now);
         self.send_reminders(&mut state.forgery, |_| true).await;
     }
 
@@ -192,17 +194,14 @@ impl Watch {
         let integrity_issue = self.context.integrity_issue.read().clone();
         let conditions =
             integrity_issue.and_then(|issue| self.of_itself(issue)).map(|condition| (condition, Duration::ZERO));
-        state.integrity.note(
-            conditions.into_iter().collect(),
-            0,
-            (self.context.env.clock.monotonic(), self.context.now()),
-        );
+        let now = (self.context.env.clock.monotonic(), self.context.now());
+        state.integrity.note(conditions.into_iter().collect(), 0, now);
         self.send_reminders(&mut state.integrity, |_| true).await;
     }
 
     /// Makes an issue into a condition about this orchestrator. Returns `None` if it is no longer in the roster.
     fn of_itself(&self, issue: HealthIssue) -> Option<Condition> {
-        let me = self.context.records.set().read().roster().into_iter().find(|it| it.id() == self.context.me)?;
+        let me = self.context.records.set().read().roster().into_iter().find(|node| node.id() == self.context.me)?;
         Some(unowned(me.name, issue))
     }
 

@@ -27,7 +27,7 @@ const REMOVED_MAX: usize = 4;
 const READS_MAX: usize = 3;
 /// A lower number of backups to keep, for the simulator.
 const KEPT_IN_SIMULATION: usize = 2;
-/// The pause after a storage refuses a deletion, which is normal with a restricted credential.
+/// The delay after a storage refuses a deletion, which is normal with a restricted credential.
 const PAUSE_AFTER_REFUSAL: Duration = Duration::from_secs(24 * 3600);
 
 /// The backups in one storage.

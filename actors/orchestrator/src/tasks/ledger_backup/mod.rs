@@ -1,4 +1,4 @@
-//! The leader's job of backing up the ledger to every storage. `cluster rebuild` starts from these backups when all
+//! The leader's task that backs up the ledger to every storage. `cluster rebuild` starts from these backups when all
 //! orchestrators are lost.
 //!
 //! Invariant: a failed backup is retried and reported. No storage waits for another.
@@ -53,7 +53,7 @@ pub fn report() -> (watch::Sender<Option<BackupStatus>>, Report) {
     watch::channel(None)
 }
 
-/// Runs the job.
+/// Runs the task.
 pub async fn run(context: Context, report: watch::Sender<Option<BackupStatus>>) {
     let mut job = BackupJob::new(context, report);
     loop {
@@ -125,10 +125,8 @@ impl BackupTarget {
                 tracing::debug!(applied, bytes = written.bytes, "backed up the ledger");
                 context.health.ledger_volumes.write(|volumes| *volumes = written.full_volumes);
                 self.last = Some(Newest { fingerprint: content.fingerprint, began, written });
-                (
-                    self,
-                    TaskResult::Written(LedgerBackup { at, applied, clients, snapshots }, content.fingerprint.records),
-                )
+                let backup = LedgerBackup { at, applied, clients, snapshots };
+                (self, TaskResult::Written(backup, content.fingerprint.records))
             }
             Err(failed) => (self, TaskResult::Failed(failed)),
         }

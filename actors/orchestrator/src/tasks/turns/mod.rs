@@ -1,4 +1,4 @@
-//! Runs a job's work for many clients at once.
+//! Runs a task's work for many clients at once.
 //!
 //! Invariant: a client has at most one turn, and a storage never has all turns, so a slow client or storage delays only
 //! itself. Each turn has a share of memory. One that exceeds it is repeated later without a share, and only one such
@@ -54,7 +54,7 @@ struct Ended<K, T> {
 
 type Work<K, T> = Box<dyn Fn(K, Reads) -> BoxFuture<'static, T> + Send>;
 
-/// The waiting and running turns of one job. `K` names a client's work, and `T` is its result.
+/// The waiting and running turns of one task. `K` names a client's work, and `T` is its result.
 pub struct Turns<K, T> {
     cache: ReadCache,
     work: Work<K, T>,
@@ -77,7 +77,7 @@ impl<K: Copy + Ord + Send + 'static, T: Send + 'static> Turns<K, T> {
         }
     }
 
-    /// Runs turns until `pause` is over, and returns the results of those that have ended.
+    /// Runs turns until `delay` is over, and returns the results of those that have ended.
     pub async fn run_during(&mut self, pause: impl Future<Output = ()>) -> Vec<(K, T)> {
         self.cache.evict();
         let mut pause = pin!(pause);

@@ -16,7 +16,7 @@ fn storage(number: u8) -> Option<RepositoryId> {
     Some(RepositoryId([number; 16]))
 }
 
-/// A pause in which all turns end that can.
+/// A delay in which all turns end that can.
 async fn pause() {
     for _ in 0..1000 {
         tokio::task::yield_now().await;
