@@ -13,26 +13,27 @@ use protocol::{
 
 use crate::context::Context;
 
-/// Handles a peer's report that it has reached this node at `at`.
-pub async fn take_peer_report(context: &Context, by: NodeId, at: &str) -> Result<(), Failure> {
-    let sightings = context.address.note(by, at);
-    if addresses::is_agreed(&sightings, at, context.peers.others().len()) {
-        announce_address(context, Some(OwnAddress::Proved(at))).await?;
-    } else if context.peers.is_there(at, context.identity.key()).await {
+/// Handles a peer's report that it has reached this node at `address`.
+pub async fn take_peer_report(context: &Context, reporter: NodeId, address: &str) -> Result<(), Failure> {
+    let sightings = context.address.note(reporter, address);
+    if addresses::is_agreed(&sightings, address, context.peers.others().len()) {
+        announce_address(context, Some(OwnAddress::Proved(address))).await?;
+    } else if context.peers.is_there(address, context.identity.key()).await {
         // This proves little, since the node also reaches itself at a loopback address.
-        announce_address(context, Some(addresses::minority_report(&sightings, at))).await?;
+        announce_address(context, Some(addresses::minority_report(&sightings, address))).await?;
     }
     Ok(())
 }
 
-/// Handles an admin's report that it has reached this node at `at`. The admin may be on another network than the peers,
-/// so the report counts only while there is no peer to ask.
-pub async fn take_admin_report(context: &Context, at: &str) -> Result<(), Failure> {
+/// Handles an admin's report that it has reached this node at `address`. The admin may be on another network than the
+/// peers, so the report counts only while there is no peer to ask.
+pub async fn take_admin_report(context: &Context, address: &str) -> Result<(), Failure> {
     let roster = context.records.set().read().roster();
-    let own = roster.iter().find(|node| node.id() == context.me);
-    let is_listed = own.is_some_and(|own| addresses::each(&own.address).any(|listed| listed == at));
+    let own_entry = roster.iter().find(|node| node.id() == context.me);
+    let is_listed =
+        own_entry.is_some_and(|own_entry| addresses::each(&own_entry.address).any(|listed| listed == address));
     if !is_listed && context.peers.is_alone() {
-        announce_address(context, Some(OwnAddress::Proved(at))).await?;
+        announce_address(context, Some(OwnAddress::Proved(address))).await?;
     }
     Ok(())
 }
@@ -43,19 +44,23 @@ pub async fn announce_address(context: &Context, learned: Option<OwnAddress<'_>>
     let record = {
         let records = context.records.set().read();
         let Some((_, keyset)) = records.keyset() else { return Ok(()) };
-        let own = keyset.orchestrators.iter().find(|node| node.id() == context.me);
-        let Some(own) = own else { return Ok(()) };
-        let Some(news) =
-            addresses::announcement(own, records.address(&context.me), context.address.named.as_deref(), learned)
+        let own_entry = keyset.orchestrators.iter().find(|node| node.id() == context.me);
+        let Some(own_entry) = own_entry else { return Ok(()) };
+        let Some(announcement) =
+            addresses::announcement(own_entry, records.address(&context.me), context.address.named.as_deref(), learned)
         else {
             return Ok(());
         };
-        tracing::info!(named = news.named, seen = news.seen, "announcing this orchestrator's new address");
+        tracing::info!(
+            named = announcement.named,
+            seen = announcement.seen,
+            "announcing this orchestrator's new address"
+        );
         let version = records.winner(&Subject::Address(context.me)).map(Record::version).unwrap_or_default();
         // Do not bind it to the current keyset, so that a peer that missed a keyset change accepts it too.
         let Some(version) = version.next(version.keyset) else { return Ok(()) };
         let cluster = *context.log.ledger().read().cluster();
-        Record::sign(&context.identity.signer(), cluster, version, Payload::Address(news))
+        Record::sign(&context.identity.signer(), cluster, version, Payload::Address(announcement))
     };
     let push = wire::Push { records: vec![record.signed().clone()] };
     context.records.insert(vec![record]).await?;

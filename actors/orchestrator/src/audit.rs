@@ -44,28 +44,28 @@ impl Acts {
     pub fn note(&self, records: Vec<SignedRecord>) {
         self.with(|waiting| {
             waiting.extend(records);
-            let over = waiting.len().saturating_sub(limits::ACTS_WAITING_MAX);
-            if over > 0 {
+            let excess = waiting.len().saturating_sub(limits::ACTS_WAITING_MAX);
+            if excess > 0 {
                 tracing::warn!(
-                    dropped = over,
+                    dropped = excess,
                     "too many admin actions are waiting for a quorum; some will be missing from the audit trail"
                 );
-                waiting.drain(..over);
+                waiting.drain(..excess);
             }
         });
     }
 
     /// Commits the queued actions to the audit trail.
     pub async fn enter(&self, log: &Log, records: &Shared<RecordSet>) -> Result<(), Failure> {
-        let _entering = self.entering.lock().await;
+        let _flush_guard = self.entering.lock().await;
         loop {
-            let next: Vec<SignedRecord> = self.with(|waiting| waiting.iter().take(AT_ONCE).cloned().collect());
-            if next.is_empty() {
+            let batch: Vec<SignedRecord> = self.with(|waiting| waiting.iter().take(AT_ONCE).cloned().collect());
+            if batch.is_empty() {
                 return Ok(());
             }
-            let entered = join_all(next.iter().map(|record| enter(log, records, record))).await;
-            for (record, entered) in next.iter().zip(entered) {
-                match entered {
+            let results = join_all(batch.iter().map(|record| enter(log, records, record))).await;
+            for (record, result) in batch.iter().zip(results) {
+                match result {
                     // Later entries of this batch will be proposed again; the ledger ignores duplicates.
                     Err(failure) if failure.code == Code::Retry => return Err(failure),
                     // Its author may have been removed since, which also invalidates the record.

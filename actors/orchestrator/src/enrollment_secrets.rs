@@ -50,10 +50,10 @@ pub struct EnrollmentSecrets {
 impl EnrollmentSecrets {
     /// Opens the database in the node's data directory.
     pub async fn open(env: &Env) -> Result<Self, Failure> {
-        let values = Self { db: Db::open(env, DATABASE).await?, clock: env.clock.clone(), expired: Arc::default() };
+        let secrets = Self { db: Db::open(env, DATABASE).await?, clock: env.clock.clone(), expired: Arc::default() };
         // The table exists from the start, so that readers never meet a missing one.
-        values.change(|_| Ok(())).await?;
-        Ok(values)
+        secrets.change(|_| Ok(())).await?;
+        Ok(secrets)
     }
 
     async fn change<T, F>(&self, work: F) -> Result<T, Failure>
@@ -75,10 +75,10 @@ impl EnrollmentSecrets {
     /// Stores an enrollment secret until it expires.
     pub async fn put(&self, put: PutEnrollmentSecret) -> Result<(), Failure> {
         self.change(move |table| {
-            let known = table.get(&put.token.0)?.is_some();
-            if !known {
-                let kept = Kept { value: put.value, expires: put.expires };
-                table.insert(&put.token.0, codec::encode(&kept).as_slice())?;
+            let is_stored = table.get(&put.token.0)?.is_some();
+            if !is_stored {
+                let stored = Kept { value: put.value, expires: put.expires };
+                table.insert(&put.token.0, codec::encode(&stored).as_slice())?;
             }
             Ok(())
         })
@@ -87,9 +87,9 @@ impl EnrollmentSecrets {
 
     /// All stored secrets, for transfer to another orchestrator.
     pub fn all(&self) -> Result<Vec<PutEnrollmentSecret>, Failure> {
-        self.read(|releases| {
+        self.read(|table| {
             let mut all = Vec::new();
-            for entry in releases.iter()? {
+            for entry in table.iter()? {
                 let (token, bytes) = entry?;
                 let Kept { value, expires } = parse(bytes.value())?;
                 all.push(PutEnrollmentSecret { token: TokenId(*token.value()), value, expires });
@@ -100,17 +100,18 @@ impl EnrollmentSecrets {
 
     /// A token's enrollment secret, unless it has been erased.
     pub fn get(&self, token: &TokenId) -> Result<Option<[u8; 32]>, Failure> {
-        self.read(|releases| {
-            let Some(bytes) = releases.get(&token.0)? else { return Ok(None) };
+        self.read(|table| {
+            let Some(bytes) = table.get(&token.0)? else { return Ok(None) };
             Ok(Some(parse(bytes.value())?.value))
         })
     }
 
-    /// Erases the secrets of finished tokens and, if the time is known, of tokens that expired `EXPIRED_FOR` ago.
+    /// Erases the secrets of finished tokens and, if the time is known, of tokens that expired `ERASE_AFTER_EXPIRY`
+    /// ago.
     pub async fn sweep(&self, now: Option<UnixMillis>, is_done: impl Fn(&TokenId) -> bool) -> Result<(), Failure> {
-        let to_erase = self.read(|releases| {
+        let to_erase = self.read(|table| {
             let mut to_erase = Vec::new();
-            for entry in releases.iter()? {
+            for entry in table.iter()? {
                 let (token, bytes) = entry?;
                 let id = TokenId(*token.value());
                 let expires = parse(bytes.value())?.expires;
@@ -133,8 +134,8 @@ impl EnrollmentSecrets {
         .await
     }
 
-    /// Whether a token has been expired for `EXPIRED_FOR` without a break. Each call starts or resets the token's
-    /// timer, according to `is_past_expiry`.
+    /// Whether a token has been expired for `ERASE_AFTER_EXPIRY` without a break. Each call starts or resets the
+    /// token's timer, according to `is_past_expiry`.
     fn is_expired(&self, token: TokenId, is_past_expiry: bool) -> bool {
         let now = self.clock.monotonic();
         self.expired(|expired| {

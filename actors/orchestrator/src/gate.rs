@@ -75,13 +75,13 @@ impl Gate {
     /// Starts forwarding calls.
     pub fn open(&self, requests: Requests) {
         let calls = Arc::new(Semaphore::new(CALLS_MAX as usize));
-        let measured = Calls::new(requests.context.env.clock.clone());
-        let reported = measured.clone();
+        let call_metrics = Calls::new(requests.context.env.clock.clone());
+        let reported = call_metrics.clone();
         self.metrics.set("requests", move |page| metrics::requests(&reported, page));
-        let open = Open { requests, ended: watch::Sender::new(false), calls, measured };
+        let open = Open { requests, ended: watch::Sender::new(false), calls, measured: call_metrics };
         self.state.removed_by.write(|keyset| *keyset = None);
         self.state.unfit.write(|unfit| *unfit = None);
-        self.state.open.write(|now| *now = Some(open));
+        self.state.open.write(|slot| *slot = Some(open));
     }
 
     /// Marks this node as removed. Callers receive the keyset, which names the orchestrators to use instead.
@@ -96,9 +96,9 @@ impl Gate {
 
     /// Stops forwarding, cancels the calls in progress and waits for them to end.
     pub async fn close(&self) {
-        let Some(Open { requests, ended, calls, .. }) = self.state.open.write(Option::take) else { return };
+        let Some(Open { requests, ended: cancel, calls, .. }) = self.state.open.write(Option::take) else { return };
         drop(requests);
-        ended.send_replace(true);
+        cancel.send_replace(true);
         // It fails only if the semaphore is closed, which nobody does.
         let _ = calls.acquire_many(CALLS_MAX).await;
     }
@@ -149,14 +149,14 @@ impl Gate {
     async fn forward(&self, incoming: Incoming) -> Answer {
         let not_ready =
             || Failure::retry(format!("node {} is not ready: {}", self.identity.node(), self.state.readiness().1));
-        let Some(Open { requests, ended, calls, measured }) = self.state.open.read().clone() else {
+        let Some(Open { requests, ended, calls, measured: call_metrics }) = self.state.open.read().clone() else {
             return Err(not_ready());
         };
         let Ok(_permit) = calls.acquire().await else { return Err(not_ready()) };
         // Rebinding makes `requests` drop before the permit, so that `close` returns only after it is released.
         let requests = requests;
         let mut ended = ended.subscribe();
-        let timer = measured.start(incoming.request.name());
+        let timer = call_metrics.start(incoming.request.name());
         let answer = tokio::select! {
             answer = requests.answer(incoming) => answer,
             _ = ended.wait_for(|ended| *ended) => {
@@ -260,8 +260,8 @@ fn check_adoption(adopt: &wire::Adopt, identity: &Identity) -> Result<(), Failur
         return Err(Failure::denied("the keyset is not signed by the cluster's root key"));
     }
     let card = identity.card();
-    let named = keyset.orchestrators.iter().any(|orchestrator| {
+    let is_listed = keyset.orchestrators.iter().any(|orchestrator| {
         orchestrator.key == identity.key() && orchestrator.voter == card.voter && orchestrator.sealing == card.sealing
     });
-    if named { Ok(()) } else { Err(Failure::invalid("the keyset does not list this node with its current keys")) }
+    if is_listed { Ok(()) } else { Err(Failure::invalid("the keyset does not list this node with its current keys")) }
 }

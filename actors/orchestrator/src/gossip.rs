@@ -74,16 +74,23 @@ impl Gossip {
     /// Starts gossiping.
     pub async fn start(
         env: &Env,
-        start: Start,
+        identity: Start,
         peers: Peers,
         records: Records,
         supervisor: &ActorCell,
     ) -> Result<Self, Failure> {
         let gossip = Self { alive: Shared::new(BTreeSet::new()), inbox: Shared::new(None) };
-        let (handle, inbox) = spawn(&start, &peers).await?;
+        let (handle, inbox) = spawn(&identity, &peers).await?;
         gossip.inbox.write(|slot| *slot = Some(inbox));
-        let state =
-            State { env: env.clone(), start, peers, handle, gossip: gossip.clone(), records, tasks: Tasks::new() };
+        let state = State {
+            env: env.clone(),
+            start: identity,
+            peers,
+            handle,
+            gossip: gossip.clone(),
+            records,
+            tasks: Tasks::new(),
+        };
         Actor::spawn_linked(None, Gossiper, state, supervisor.clone())
             .await
             .map_err(|error| Failure::internal(format!("cannot start gossip: {error}")))?;
@@ -130,8 +137,8 @@ fn node_of(address: SocketAddr) -> Option<NodeId> {
 }
 
 /// Starts a gossip task, and makes the inbox that it reads.
-async fn spawn(start: &Start, peers: &Peers) -> Result<(ChitchatHandle, Inbox), Failure> {
-    let Start { cluster, me, generation } = start;
+async fn spawn(identity: &Start, peers: &Peers) -> Result<(ChitchatHandle, Inbox), Failure> {
+    let Start { cluster, me, generation } = identity;
     let own = address_of(*me);
     let (inbox, receive) = mpsc::channel(INBOX_MAX);
     let transport = Quic { peers: peers.clone(), receive: Mutex::new(Some(receive)) };
@@ -169,7 +176,7 @@ struct Quic {
 struct QuicSocket {
     peers: Peers,
     receive: mpsc::Receiver<(SocketAddr, ChitchatMessage)>,
-    /// The roster position that `ANYONE` last stood for.
+    /// The roster position that `ANY_PEER` last stood for.
     turn: usize,
 }
 
@@ -295,17 +302,17 @@ impl State {
     }
 
     /// Updates the set of live nodes, and logs the changes for the operator.
-    fn note_alive(&self, now: BTreeSet<NodeId>) {
+    fn note_alive(&self, live_now: BTreeSet<NodeId>) {
         let others = self.peers.others();
         let name = |node: &NodeId| others.iter().find(|other| other.id() == *node).map(|other| other.name.as_str());
-        self.gossip.alive.write(|alive| {
-            for node in alive.difference(&now).filter(|node| **node != self.start.me) {
+        self.gossip.alive.write(|live_before| {
+            for node in live_before.difference(&live_now).filter(|node| **node != self.start.me) {
                 tracing::warn!(name = name(node), %node, "an orchestrator went offline");
             }
-            for node in now.difference(alive).filter(|node| **node != self.start.me) {
+            for node in live_now.difference(live_before).filter(|node| **node != self.start.me) {
                 tracing::info!(name = name(node), %node, "an orchestrator is online");
             }
-            *alive = now;
+            *live_before = live_now;
         });
     }
 

@@ -7,7 +7,7 @@ use ractor::RpcReplyPort;
 pub enum Message {
     /// Join a cluster. Whether the caller has proved that it has the code.
     Adopt(Box<wire::Adopt>, bool, RpcReplyPort<Result<(), Failure>>),
-    /// Open the parts again after one of their actors failed.
+    /// Open the components again after one of their actors failed.
     Reopen,
     /// The newest keyset does not name this node.
     Removed,

@@ -148,25 +148,26 @@ fn cluster_issues(watchlist: &Watchlist, page: &mut Page) {
     }
 }
 
-fn client_verdict(who: [(&str, &str); 2], verdict: &MachineVerdict, page: &mut Page) {
+fn client_verdict(client_labels: [(&str, &str); 2], verdict: &MachineVerdict, page: &mut Page) {
     let help =
         "1 if the client has a complete snapshot, no critical health issue and no empty last backup, otherwise 0.";
-    page.gauge("client_protected", help, &who, Some(verdict.is_protected.into()));
+    page.gauge("client_protected", help, &client_labels, Some(verdict.is_protected.into()));
     let help = "Time of the client's last good backup. After a sudden change, it is that of the held snapshot.";
-    page.time("client_last_good_timestamp_seconds", help, &who, verdict.last_good.time());
+    page.time("client_last_good_timestamp_seconds", help, &client_labels, verdict.last_good.time());
 }
 
-fn client_issues(who: [(&str, &str); 2], issues: &[HealthIssue], page: &mut Page) {
+fn client_issues(client_labels: [(&str, &str); 2], issues: &[HealthIssue], page: &mut Page) {
     for issue in issues {
-        let labels = [who[0], who[1], ("kind", issue.kind.name()), ("severity", issue.severity.name())];
+        let labels =
+            [client_labels[0], client_labels[1], ("kind", issue.kind.name()), ("severity", issue.severity.name())];
         page.gauge("client_concern", "A current health issue of the client; the value is always 1.", &labels, Some(1));
     }
 }
 
 /// Adds the metrics of one backup job. The label is not `job`, because Prometheus gives every series a label of that
 /// name.
-fn client_job(who: [(&str, &str); 2], job: &JobHealth, page: &mut Page) {
-    let labels = [who[0], who[1], ("backup_job", job.name.as_str())];
+fn client_job(client_labels: [(&str, &str); 2], job: &JobHealth, page: &mut Page) {
+    let labels = [client_labels[0], client_labels[1], ("backup_job", job.name.as_str())];
     let verdict = MachineVerdict::of_job(job);
     let has = |kind: IssueKind| Some(verdict.issues.contains(&kind).into());
     let help = "Time of the job's last good backup.";
@@ -259,46 +260,51 @@ fn usage(context: &Context, page: &mut Page) {
     }
 }
 
-fn client_info(who: [(&str, &str); 2], health: &Health, domain: &str, page: &mut Page) {
+fn client_info(client_labels: [(&str, &str); 2], health: &Health, domain: &str, page: &mut Page) {
     let tags = health.tags.join(",");
     let agent = health.report.as_ref().map_or("", |(_, report)| &report.agent);
-    let labels = [who[0], who[1], ("domain", domain), ("tags", &tags), ("agent", agent)];
+    let labels = [client_labels[0], client_labels[1], ("domain", domain), ("tags", &tags), ("agent", agent)];
     page.gauge("client_info", "A client that is expected to back up; the value is always 1.", &labels, Some(1));
 }
 
-fn client_schedule(who: [(&str, &str); 2], health: &Health, page: &mut Page) {
+fn client_schedule(client_labels: [(&str, &str); 2], health: &Health, page: &mut Page) {
     let help = "Time of the client's newest complete snapshot that has no known missing data.";
-    page.time("client_last_success_timestamp_seconds", help, &who, health.newest);
+    page.time("client_last_success_timestamp_seconds", help, &client_labels, health.newest);
     let help = "Age of the last successful backup at which the client counts as late.";
-    page.gauge("client_overdue_after_seconds", help, &who, health.overdue_secs);
+    page.gauge("client_overdue_after_seconds", help, &client_labels, health.overdue_secs);
     let help = "Time at which the client's next backup is due, as reported by the client.";
-    page.time("client_next_run_timestamp_seconds", help, &who, NextRun::of_health(health).at);
+    page.time("client_next_run_timestamp_seconds", help, &client_labels, NextRun::of_health(health).at);
 }
 
 /// Adds the time of a client's newest copied snapshot. A client whose snapshots may have been lost from every copy gets
 /// the time 0, so that a rule on the age keeps firing.
-fn client_copied(who: [(&str, &str); 2], health: &Health, predates_incomplete_round: bool, page: &mut Page) {
+fn client_copied(client_labels: [(&str, &str); 2], health: &Health, predates_incomplete_round: bool, page: &mut Page) {
     let copied = match health.newest_copied() {
         Some(None) if health.newest.is_some() && predates_incomplete_round => Some(UnixMillis(0)),
         newest_copied => newest_copied.flatten(),
     };
     let help = "Time of the client's newest snapshot that a copy of the storage holds.";
-    page.time("client_last_copied_timestamp_seconds", help, &who, copied);
+    page.time("client_last_copied_timestamp_seconds", help, &client_labels, copied);
 }
 
-fn client_check(who: [(&str, &str); 2], check: Option<PassedCheck>, page: &mut Page) {
+fn client_check(client_labels: [(&str, &str); 2], check: Option<PassedCheck>, page: &mut Page) {
     let Some(PassedCheck { at, scope }) = check else { return };
-    page.time("client_last_check_timestamp_seconds", "Time of the client's last passed check.", &who, Some(at));
+    page.time(
+        "client_last_check_timestamp_seconds",
+        "Time of the client's last passed check.",
+        &client_labels,
+        Some(at),
+    );
     let Some(scope) = scope else { return };
-    let labels = [who[0], who[1], ("location", &scope.location)];
+    let labels = [client_labels[0], client_labels[1], ("location", &scope.location)];
     let help = "Size of the file data that the client's last passed check has read.";
     page.gauge("client_last_check_read_bytes", help, &labels, Some(scope.bytes_read));
     let help = "Size of the file data in the snapshots of that check.";
     page.gauge("client_last_check_snapshot_bytes", help, &labels, Some(scope.bytes_total));
 }
 
-/// Adds the metrics of every client, releasing the locks after every `AT_ONCE` of them. `incomplete_round` is the start
-/// of the last round that has left a copy incomplete.
+/// Adds the metrics of every client, releasing the locks after every `CLIENTS_PER_LOCK` of them. `incomplete_round` is
+/// the start of the last round that has left a copy incomplete.
 fn clients(context: &Context, incomplete_round: Option<UnixMillis>, page: &mut Page) {
     let mut judge = health::judge(context);
     let now = context.now();
@@ -311,23 +317,24 @@ fn clients(context: &Context, incomplete_round: Option<UnixMillis>, page: &mut P
             after = Some(enrollment.client);
             let Some((health, _)) = judge.health(&records, &ledger, enrollment, now) else { continue };
             let id = enrollment.client.to_string();
-            let who = [("client", &*id), ("name", records.client_name(enrollment))];
-            client_info(who, &health, records.domain(&enrollment.domain).map_or("", |domain| &domain.name), page);
-            client_schedule(who, &health, page);
+            let client_labels = [("client", &*id), ("name", records.client_name(enrollment))];
+            let domain = records.domain(&enrollment.domain).map_or("", |domain| &domain.name);
+            client_info(client_labels, &health, domain, page);
+            client_schedule(client_labels, &health, page);
             for storage in records.storages() {
                 let usage = ledger.client_usage(&enrollment.client, &storage.repository);
-                let labels = [who[0], who[1], ("storage", &storage.name)];
+                let labels = [client_labels[0], client_labels[1], ("storage", &storage.name)];
                 let help = "Size of the data that only this client needs.";
                 page.gauge("client_own_bytes", help, &labels, usage.map(|usage| usage.own));
                 let help = "Size of this client's data that other clients also need.";
                 page.gauge("client_shared_bytes", help, &labels, usage.map(|usage| usage.shared));
             }
-            client_copied(who, &health, Some(enrollment.at) < incomplete_round, page);
-            client_check(who, ledger.last_passed_check(&enrollment.client), page);
-            client_verdict(who, &MachineVerdict::of(&health), page);
-            client_issues(who, &health.issues, page);
+            client_copied(client_labels, &health, Some(enrollment.at) < incomplete_round, page);
+            client_check(client_labels, ledger.last_passed_check(&enrollment.client), page);
+            client_verdict(client_labels, &MachineVerdict::of(&health), page);
+            client_issues(client_labels, &health.issues, page);
             for job in health.jobs() {
-                client_job(who, &job, page);
+                client_job(client_labels, &job, page);
             }
         }
         if after == before {

@@ -124,15 +124,15 @@ async fn signed_facts(
     reads: &Reads,
 ) -> Result<BTreeMap<SnapshotId, SignedFacts>, Failure> {
     forget_dropped_facts(context, client);
-    let mut found = BTreeMap::new();
+    let mut facts_by_snapshot = BTreeMap::new();
     let mut unread = Vec::new();
     // A replacement is dated by the commit of its original, so the cache goes by commits.
     let commit_id = |snapshot: &SnapshotRecord| SnapshotId(snapshot.commit.object.hash.0);
     for snapshot in snapshots {
         let cached =
-            context.signed_facts.read().get(client).and_then(|known| known.get(&commit_id(&snapshot))).copied();
+            context.signed_facts.read().get(client).and_then(|of_client| of_client.get(&commit_id(&snapshot))).copied();
         match cached {
-            Some(facts) => _ = found.insert(snapshot.id, facts),
+            Some(facts) => _ = facts_by_snapshot.insert(snapshot.id, facts),
             None => unread.push(snapshot),
         }
     }
@@ -142,10 +142,10 @@ async fn signed_facts(
     while let Some((commit, snapshot)) = commits.next().await {
         let Some(body) = commit? else { continue };
         let facts = SignedFacts { taken_at: body.taken_at(), requests_pin: body.requests_pin() };
-        found.insert(snapshot.id, facts);
+        facts_by_snapshot.insert(snapshot.id, facts);
         context.signed_facts.write(|cache| cache.entry(*client).or_default().insert(commit_id(&snapshot), facts));
     }
-    Ok(found)
+    Ok(facts_by_snapshot)
 }
 
 /// Drops the cached facts of records that have left the ledger. They take less memory than their record, so the cache
@@ -154,8 +154,8 @@ fn forget_dropped_facts(context: &Context, client: &ClientId) {
     let recorded: BTreeSet<SnapshotId> =
         context.log.ledger().read().history(client).into_iter().map(|snapshot| snapshot.id).collect();
     context.signed_facts.write(|cache| {
-        if let Some(known) = cache.get_mut(client) {
-            known.retain(|id, _| recorded.contains(id));
+        if let Some(of_client) = cache.get_mut(client) {
+            of_client.retain(|id, _| recorded.contains(id));
         }
     });
 }

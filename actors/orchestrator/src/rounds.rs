@@ -1,4 +1,4 @@
-//! The delay between two rounds, or runs, of a periodic task.
+//! The delay between two rounds of a periodic task.
 //!
 //! Delays end on whole seconds of the monotonic clock, so an idle orchestrator wakes once for all of its tasks.
 

@@ -35,7 +35,7 @@ pub enum Verdict {
     Sound,
     /// The object is damaged, unreadable or missing.
     Bad { suspect: Suspect, reason: String },
-    /// The scrub was inconclusive. If `again` is set, the caller should retry after that delay.
+    /// The scrub was inconclusive. If `retry_after` is set, the caller should retry after that delay.
     Unknown { reason: String, again: Option<Duration> },
 }
 
@@ -49,7 +49,7 @@ pub struct Scrubber {
 
 impl Scrubber {
     /// Reads a whole object and verifies it. A pack with the right hash is still bad if its table of contents lists
-    /// chunks that it lacks. A refused read counts against the object only if one of the `others` is readable.
+    /// chunks that it lacks. A refused read counts against the object only if one of the `controls` is readable.
     #[env::boxed]
     pub async fn scrub(
         &self,
@@ -57,10 +57,10 @@ impl Scrubber {
         store: &dyn ObjectStore,
         key: &ObjectKey,
         index: &IndexKeys,
-        others: &[ObjectKey],
+        controls: &[ObjectKey],
     ) -> Verdict {
         let bad = |is_missing, reason| Verdict::Bad { suspect: Suspect { key: *key, is_missing }, reason };
-        match read(env, store, key, others).await {
+        match read(env, store, key, controls).await {
             Ok(bytes) => {
                 self.was_read(key);
                 let key = *key;
@@ -82,7 +82,7 @@ impl Scrubber {
                 None => {
                     bad(false, format!("the storage cannot read this object, although it can read others: {reason}"))
                 }
-                again => Verdict::Unknown { reason, again },
+                retry_after => Verdict::Unknown { reason, again: retry_after },
             },
         }
     }
@@ -121,8 +121,13 @@ enum ReadFailure {
 }
 
 /// Reads a whole object, with retries. It fails with `OnlyThisObject` if every attempt failed although the marker, or
-/// after a refusal one of the `others`, was readable.
-async fn read(env: &Env, store: &dyn ObjectStore, key: &ObjectKey, others: &[ObjectKey]) -> Result<Bytes, ReadFailure> {
+/// after a refusal one of the `controls`, was readable.
+async fn read(
+    env: &Env,
+    store: &dyn ObjectStore,
+    key: &ObjectKey,
+    controls: &[ObjectKey],
+) -> Result<Bytes, ReadFailure> {
     let path = key.to_string();
     for attempt in 1.. {
         let read = tokio::time::timeout(TIMEOUT, store.get(&path, limits::OBJECT_BYTES_MAX));
@@ -140,8 +145,8 @@ async fn read(env: &Env, store: &dyn ObjectStore, key: &ObjectKey, others: &[Obj
             ATTEMPTS => return Err(ReadFailure::OnlyThisObject(reason)),
             // Probe before the last attempt, so that an outage that ends meanwhile is not blamed on the object.
             BEFORE_LAST => {
-                let others = if is_refused { others } else { &[] };
-                check_any_readable(store, others).await.map_err(|error| ReadFailure::Unclear(error.to_string()))?;
+                let controls = if is_refused { controls } else { &[] };
+                check_any_readable(store, controls).await.map_err(|error| ReadFailure::Unclear(error.to_string()))?;
             }
             _ => {}
         }
@@ -152,9 +157,9 @@ async fn read(env: &Env, store: &dyn ObjectStore, key: &ObjectKey, others: &[Obj
 
 /// Checks that one of these objects is readable, or the marker if there are none. The marker is weaker evidence,
 /// because access to a whole domain may be denied.
-async fn check_any_readable(store: &dyn ObjectStore, others: &[ObjectKey]) -> Result<(), StoreError> {
+async fn check_any_readable(store: &dyn ObjectStore, controls: &[ObjectKey]) -> Result<(), StoreError> {
     let mut result = store.get(MARKER, limits::MARKER_BYTES_MAX).await.map(drop);
-    for other in others {
+    for other in controls {
         result = store.get_range(&other.to_string(), 0..1).await.map(drop);
         if result.is_ok() {
             break;

@@ -32,7 +32,7 @@ struct Inner {
     records: Shared<RecordSet>,
     /// The stores by repository and slot. The primary has the key `None`.
     made: Mutex<BTreeMap<(RepositoryId, Option<Slot>), Made>>,
-    /// The cache of `is_good`: the record hash and commitment last verified for each secret.
+    /// The cache of `is_valid_for_all`: the record hash and commitment last verified for each secret.
     good: Mutex<BTreeMap<SecretId, (Hash, Hash)>>,
     /// The calls to each location. They outlive its store, which is replaced whenever the storage's record changes.
     calls: Mutex<BTreeMap<LocationName, Calls>>,
@@ -52,10 +52,10 @@ struct Made {
 impl Secrets {
     /// Secrets of the storages in `records`.
     pub fn new(env: &Env, identity: Identity, records: Shared<RecordSet>) -> Self {
-        let made = Mutex::default();
-        let good = Mutex::default();
+        let open_stores = Mutex::default();
+        let verified = Mutex::default();
         let calls = Mutex::default();
-        Self(Arc::new(Inner { env: env.clone(), identity, records, made, good, calls }))
+        Self(Arc::new(Inner { env: env.clone(), identity, records, made: open_stores, good: verified, calls }))
     }
 
     /// The calls to each location that has been used.
@@ -93,10 +93,10 @@ impl Secrets {
         })?;
 
         // A store is reused until its record changes.
-        let from = *storage_record.hash();
-        let mut made = lock(&inner.made);
-        if let Some(made) = made.get(&(*repository, slot)).filter(|made| made.from == from) {
-            return Ok(made.store.clone());
+        let record_hash = *storage_record.hash();
+        let mut open_stores = lock(&inner.made);
+        if let Some(open) = open_stores.get(&(*repository, slot)).filter(|open| open.from == record_hash) {
+            return Ok(open.store.clone());
         }
 
         let Payload::Storage(storage) = storage_record.payload() else {
@@ -122,12 +122,12 @@ impl Secrets {
         let calls = lock(&inner.calls).entry(metric_labels).or_insert_with(|| Calls::new(clock.clone())).clone();
         let mut store = VerifiedStore::new(Arc::new(MeasuredStore { store, calls }), storage, clock.clone());
         store.is_credential_temporary = credential.session_token.is_some();
-        if let Some(old) = made.get(&(*repository, slot)) {
+        if let Some(old) = open_stores.get(&(*repository, slot)) {
             let findings = old.store.lock_findings.read().after_change(&old.location, &location);
             store.lock_findings = Shared::new(findings);
         }
         let store = Arc::new(store);
-        made.insert((*repository, slot), Made { from, location, store: store.clone() });
+        open_stores.insert((*repository, slot), Made { from: record_hash, location, store: store.clone() });
         Ok(store)
     }
 
@@ -145,18 +145,18 @@ impl Secrets {
     /// Decrypts a shared secret from these records.
     pub fn find(&self, records: &RecordSet, id: &SecretId) -> Result<Committed, Failure> {
         let missing = || Failure::retry(format!("the secret {id:?} has not reached this orchestrator yet"));
-        let wanted = records.commitment(id).ok_or_else(missing)?;
-        records.sealed(*id).into_iter().find_map(|record| self.open_in(record, id, &wanted)).ok_or_else(missing)
+        let commitment = records.commitment(id).ok_or_else(missing)?;
+        records.sealed(*id).into_iter().find_map(|record| self.open_in(record, id, &commitment)).ok_or_else(missing)
     }
 
-    /// Whether a record holds the secret with the commitment `wanted` for each of its recipients. The last success for
-    /// each secret is cached.
-    pub fn is_good(&self, record: &Record, id: &SecretId, wanted: &Hash) -> bool {
-        let verified_hashes = (*record.hash(), *wanted);
+    /// Whether a record holds the secret with the commitment `commitment` for each of its recipients. The last success
+    /// for each secret is cached.
+    pub fn is_good(&self, record: &Record, id: &SecretId, commitment: &Hash) -> bool {
+        let verified_hashes = (*record.hash(), *commitment);
         if lock(&self.0.good).get(id) == Some(&verified_hashes) {
             return true;
         }
-        let opened = self.open_in(record, id, wanted);
+        let opened = self.open_in(record, id, commitment);
         let is_good = opened.is_some_and(|opened| match record.payload() {
             Payload::Secret(secret) => secret.is_of(&opened),
             _ => false,
@@ -168,10 +168,10 @@ impl Secrets {
     }
 
     /// Opens this orchestrator's box in a record. None if it has none, or another secret is in it.
-    fn open_in(&self, record: &Record, id: &SecretId, wanted: &Hash) -> Option<Committed> {
+    fn open_in(&self, record: &Record, id: &SecretId, commitment: &Hash) -> Option<Committed> {
         let key = self.0.identity.sealing();
         let opened = key.open(box_for(record, key.public())?, &codec::encode(&Subject::Secret(*id))).ok()?;
-        Committed::from_bytes(&opened).ok().filter(|opened| opened.hash(id) == *wanted)
+        Committed::from_bytes(&opened).ok().filter(|opened| opened.hash(id) == *commitment)
     }
 }
 

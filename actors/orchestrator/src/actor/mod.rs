@@ -206,7 +206,7 @@ impl State {
     /// the first adoption needs. It succeeds without a change if the node already runs in this cluster.
     async fn adopt(&mut self, myself: &ActorRef<Message>, adopt: wire::Adopt, is_proved: bool) -> Result<(), Failure> {
         match &self.membership {
-            Some(known) if known.root != adopt.root => {
+            Some(earlier) if earlier.root != adopt.root => {
                 return Err(Failure::denied(
                     "this node belongs to another cluster: to move it, start it with an empty data directory",
                 ));
@@ -298,7 +298,7 @@ impl State {
         });
     }
 
-    /// Tells this actor when another orchestrator refuses this process as a duplicate.
+    /// Notifies this actor when another orchestrator refuses this process as a duplicate.
     fn watch_duplicate(&self, myself: &ActorRef<Message>, context: &Context) {
         let myself = myself.clone();
         let mut refused_by = context.peers.refused_by();
@@ -309,7 +309,7 @@ impl State {
         });
     }
 
-    /// Tells this actor when a keyset comes that does not name this node.
+    /// Notifies this actor when a keyset comes that does not name this node.
     fn watch_roster(&self, myself: &ActorRef<Message>, context: &Context) {
         let myself = myself.clone();
         let gate = self.gate.clone();
@@ -344,6 +344,6 @@ impl State {
 /// The newest keyset, if it does not name this node.
 fn not_naming(records: &RecordSet, me: NodeId) -> Option<SignedRecord> {
     let (_, keyset) = records.keyset()?;
-    let named = keyset.orchestrators.iter().any(|orchestrator| orchestrator.id() == me);
-    if named { None } else { records.keyset_record().map(|record| record.signed().clone()) }
+    let is_listed = keyset.orchestrators.iter().any(|orchestrator| orchestrator.id() == me);
+    if is_listed { None } else { records.keyset_record().map(|record| record.signed().clone()) }
 }

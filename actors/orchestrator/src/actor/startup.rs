@@ -66,8 +66,8 @@ impl State {
         let supervisor = myself.get_cell();
         let cluster = ClusterId::of_root(&adoption.root);
 
-        let disk = disk_rollback::check(env)?;
-        if let Verdict::Old(why) = disk {
+        let disk_verdict = disk_rollback::check(env)?;
+        if let Verdict::Old(why) = disk_verdict {
             self.stand_aside(myself, why).await;
             return Ok(());
         }
@@ -88,18 +88,18 @@ impl State {
             return Ok(());
         }
 
-        let empty = Ledger::new(cluster, adoption.root, FIRST_INCARNATION);
-        let may_be_rolled_back = disk == Verdict::Uncertain;
-        let opening = Opening {
+        let empty_ledger = Ledger::new(cluster, adoption.root, FIRST_INCARNATION);
+        let may_be_rolled_back = disk_verdict == Verdict::Uncertain;
+        let log_options = Opening {
             voter: self.identity.voter(),
-            empty,
+            empty: empty_ledger,
             may_be_rolled_back,
             versions: self.settings.cluster_versions,
         };
-        let log = Log::start(env, opening, peers.clone(), &supervisor).await?;
+        let log = Log::start(env, log_options, peers.clone(), &supervisor).await?;
         self.log = Some(log.clone());
         // This check must precede any Raft message.
-        let began = match LogMarker::check(env, &log).await {
+        let log_marker = match LogMarker::check(env, &log).await {
             Err(Failure { code: Code::Corrupt, message }) => {
                 self.stand_aside(myself, message).await;
                 return Ok(());
@@ -108,12 +108,12 @@ impl State {
         };
         let start = gossip::Start { cluster, me, generation: next_generation(env)? };
         let gossip = Gossip::start(env, start, peers.clone(), records.clone(), &supervisor).await?;
-        let (report, reported) = ledger_backup::report();
+        let (backup_status_sender, backup_status) = ledger_backup::report();
         let context = Context {
             env: env.clone(),
             me,
             identity: self.identity.clone(),
-            began: began.clone(),
+            began: log_marker.clone(),
             secrets: Secrets::new(env, self.identity.clone(), set),
             enrollment_secrets: EnrollmentSecrets::open(env).await?,
             records,
@@ -129,7 +129,7 @@ impl State {
             rescues: Rescues::default(),
             connections: self.connections.clone(),
             client_bytes: self.client_bytes.clone(),
-            backups: reported,
+            backups: backup_status,
             backups_asked: Arc::default(),
             records_backed_up: Shared::new(None),
             copy_backups: Shared::new(BTreeMap::new()),
@@ -152,7 +152,7 @@ impl State {
         start("the audit trail", Box::pin(upkeep::commit_audit_entries(context.clone()))).await?;
         start("the maintenance job", Box::pin(upkeep::run(context.clone(), self.gate.clone()))).await?;
         start("the index publisher", Box::pin(tasks::index_publisher::run(context.clone()))).await?;
-        start("the ledger backup job", Box::pin(ledger_backup::run(context.clone(), report))).await?;
+        start("the ledger backup job", Box::pin(ledger_backup::run(context.clone(), backup_status_sender))).await?;
         start("the attestation job", Box::pin(tasks::attest::run(context.clone(), read_cache.clone()))).await?;
         start("the rescue job", Box::pin(tasks::rescue::run(context.clone()))).await?;
         start("the leadership job", Box::pin(tasks::leadership::run(context.clone()))).await?;
@@ -173,7 +173,7 @@ impl State {
                 keyset.orchestrators.iter().map(|member| (member.voter, member.id())).collect();
             log.begin(members).await?;
         }
-        began.note(&log).await?;
+        log_marker.note(&log).await?;
         self.watch_roster(myself, &context);
         self.watch_memory(myself, &log);
         self.watch_duplicate(myself, &context);

@@ -35,7 +35,7 @@ type Newest = Option<Configuration>;
 #[derive(Debug, Clone, Default)]
 pub struct Configurations {
     domains: Arc<Mutex<BTreeMap<DomainId, watch::Sender<Newest>>>>,
-    /// A hash of the inputs of `of_member` for all clients.
+    /// A hash of the inputs of `member_records` for all clients.
     fleet: watch::Sender<Hash>,
 }
 
@@ -61,23 +61,23 @@ impl Configurations {
         for storage in records.storages() {
             add(Subject::Storage(storage.repository));
         }
-        for kept in ledger.orders() {
-            add(Subject::Person(kept.record.head.author));
+        for stored_order in ledger.orders() {
+            add(Subject::Person(stored_order.record.head.author));
         }
         add(Subject::Policies);
-        for kept in ledger.orders() {
-            hasher.update(&kept.order.id.0);
+        for stored_order in ledger.orders() {
+            hasher.update(&stored_order.order.id.0);
         }
 
         let digest = Hash(*hasher.finalize().as_bytes());
-        self.fleet.send_if_modified(|known| std::mem::replace(known, digest) != digest);
+        self.fleet.send_if_modified(|current| std::mem::replace(current, digest) != digest);
     }
 
     /// Subscribes to a domain's configuration.
     pub fn follow(&self, domain: DomainId, records: &RecordSet) -> watch::Receiver<Newest> {
         let mut followed = self.domains.lock().unwrap_or_else(PoisonError::into_inner);
         let sender = followed.entry(domain).or_insert_with(|| watch::Sender::new(newest(&domain, records)));
-        // The records may have changed since the last `update`.
+        // The records may have changed since the last `update_domains`.
         replace(sender, &domain, records);
         sender.subscribe()
     }
@@ -124,13 +124,13 @@ pub fn of_member(
     if let Some(domain) = records.domain(&enrollment.domain) {
         subjects.remove(&Subject::Storage(domain.repository));
     }
-    subjects.extend(orders.iter().map(|kept| Subject::Person(kept.record.head.author)));
+    subjects.extend(orders.iter().map(|stored_order| Subject::Person(stored_order.record.head.author)));
     subjects.insert(Subject::Policies);
 
     let winners = subjects.iter().filter_map(|subject| records.winner(subject));
     let mut to_send: Vec<SignedRecord> = winners.map(|record| record.signed().clone()).collect();
     to_send.extend(selection.policies.iter().map(|(_, record, _)| record.signed().clone()));
-    to_send.extend(orders.iter().map(|kept| kept.record.clone()));
+    to_send.extend(orders.iter().map(|stored_order| stored_order.record.clone()));
     Ok(to_send)
 }
 
@@ -143,12 +143,12 @@ fn newest(domain: &DomainId, records: &RecordSet) -> Newest {
 fn replace(sender: &watch::Sender<Newest>, domain: &DomainId, records: &RecordSet) {
     let newest = newest(domain, records);
     let hash = |edition: &Newest| edition.as_ref().map(|edition| edition.hash);
-    sender.send_if_modified(|known| {
-        let is_news = hash(known) != hash(&newest);
-        if is_news {
-            *known = newest;
+    sender.send_if_modified(|current| {
+        let has_changed = hash(current) != hash(&newest);
+        if has_changed {
+            *current = newest;
         }
-        is_news
+        has_changed
     });
 }
 

@@ -35,40 +35,40 @@ impl Clocks {
 
     /// Records a peer's clock reading.
     pub fn note(&self, node: NodeId, time: UnixMillis) {
-        let at = self.env.clock.monotonic();
-        self.known(|known| known.note(node, time, at));
+        let now = self.env.clock.monotonic();
+        self.known(|readings| readings.note(node, time, now));
     }
 
     /// Records the majority time that the leader reports.
     pub fn record_majority(&self, time: UnixMillis) {
-        let at = self.env.clock.monotonic();
-        self.known(|known| known.record_majority(time, at));
+        let now = self.env.clock.monotonic();
+        self.known(|readings| readings.record_majority(time, now));
     }
 
     /// The time that a majority agrees on, from the peers' own readings.
     pub fn majority(&self) -> Option<UnixMillis> {
-        let others = self.others();
-        let at = self.env.clock.monotonic();
-        self.known(|known| known.majority(&others, self.own(), at))
+        let peer_ids = self.others();
+        let now = self.env.clock.monotonic();
+        self.known(|readings| readings.majority(&peer_ids, self.own(), now))
     }
 
     /// This node's best estimate of cluster time.
     pub fn time(&self) -> Option<UnixMillis> {
-        let others = self.others();
-        let at = self.env.clock.monotonic();
-        self.known(|known| known.time(&others, self.own(), at))
+        let peer_ids = self.others();
+        let now = self.env.clock.monotonic();
+        self.known(|readings| readings.time(&peer_ids, self.own(), now))
     }
 
     /// Fails if the local clock disagrees with cluster time.
     pub fn check(&self) -> Result<(), Failure> {
-        let own = self.own();
-        match self.time().filter(|time| are_apart(own, *time)) {
+        let local_time = self.own();
+        match self.time().filter(|time| are_apart(local_time, *time)) {
             None => Ok(()),
             Some(time) => {
                 probe::sometimes("an orchestrator sends clients elsewhere, since its clock is wrong");
                 Err(Failure::retry(format!(
-                    "this orchestrator's clock shows {own}, but the others' show {time}: use another orchestrator \
-                     until the clock is corrected"
+                    "this orchestrator's clock shows {local_time}, but the others' show {time}: use another \
+                     orchestrator until the clock is corrected"
                 )))
             }
         }

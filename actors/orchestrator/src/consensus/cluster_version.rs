@@ -25,18 +25,18 @@ pub struct VersionMarker {
 
 impl VersionMarker {
     /// Fails unless this program supports the saved mark. `directory` names the directory in the error.
-    pub fn new(versions: ClusterVersions, marker: u8, directory: &str) -> Result<Self, Failure> {
-        if versions.speaks(marker) {
-            return Ok(Self { versions, marker: Arc::new(AtomicU8::new(marker)) });
+    pub fn new(versions: ClusterVersions, highest: u8, directory: &str) -> Result<Self, Failure> {
+        if versions.speaks(highest) {
+            return Ok(Self { versions, marker: Arc::new(AtomicU8::new(highest)) });
         }
-        let remedy = if marker > versions.last {
+        let remedy = if highest > versions.last {
             "run the newer version of nuthatch that wrote it"
         } else {
             "upgrade nuthatch in smaller steps, as the changelog describes"
         };
         Err(Failure::invalid(format!(
-            "the Raft log in {directory} is at cluster version {marker}, but this program supports {versions}: {remedy}; \
-             nothing was changed"
+            "the Raft log in {directory} is at cluster version {highest}, but this program supports {versions}: \
+             {remedy}; nothing was changed"
         )))
     }
 
@@ -47,21 +47,21 @@ impl VersionMarker {
 
     /// The mark that these entries need, if it is a higher one.
     pub fn raised_by(&self, entries: &[RaftEntry]) -> Option<u8> {
-        entries.iter().flat_map(commands).filter_map(raises).max().filter(|level| *level > self.get())
+        entries.iter().flat_map(commands).filter_map(raises).max().filter(|version| *version > self.get())
     }
 
     /// Raises the mark. The new value must already be on disk.
-    pub fn raise(&self, level: u8) {
-        self.marker.fetch_max(level, Ordering::AcqRel);
+    pub fn raise(&self, version: u8) {
+        self.marker.fetch_max(version, Ordering::AcqRel);
     }
 
     /// Fails unless this program supports the cluster version.
-    pub fn check(&self, level: u8) -> Result<(), Failure> {
-        if self.versions.speaks(level) {
+    pub fn check(&self, version: u8) -> Result<(), Failure> {
+        if self.versions.speaks(version) {
             return Ok(());
         }
         Err(Failure::invalid(format!(
-            "the cluster version is {level}, but this node's program supports {}: upgrade nuthatch on this node",
+            "the cluster version is {version}, but this node's program supports {}: upgrade nuthatch on this node",
             self.versions
         )))
     }
@@ -74,14 +74,14 @@ impl VersionMarker {
 
 fn commands(entry: &RaftEntry) -> &[Command] {
     match &entry.payload {
-        EntryPayload::Normal(decided) => &decided.commands,
+        EntryPayload::Normal(batch) => &batch.commands,
         _ => &[],
     }
 }
 
 fn raises(command: &Command) -> Option<u8> {
     match command {
-        Command::RaiseVersion { level, .. } => Some(*level),
+        Command::RaiseVersion { level: version, .. } => Some(*version),
         _ => None,
     }
 }

@@ -19,7 +19,7 @@ use crate::rounds;
 pub const GENERATION_FILE: &str = "generation";
 /// The file that is replaced.
 const FILE: &str = "disk-epoch";
-/// Holds a `Record` of it.
+/// Holds an `EpochRecord` of it.
 const RECORD_FILE: &str = "disk-epoch-mark";
 /// A copy from the last interval before a crash passes as current, and only the peers can reveal that it is not.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -52,7 +52,8 @@ pub(super) fn is_current(disk: &dyn Disk) -> bool {
     recorded.is_some() && recorded == record(disk)
 }
 
-/// Replaces `FILE`, and records its new inode and birth time. It does nothing on a file system without birth times.
+/// Replaces `EPOCH_FILE`, and records its new inode and birth time. It does nothing on a file system without birth
+/// times.
 fn replace(disk: &dyn Disk) -> Result<(), Failure> {
     if identity(disk, actors_net::identity::FILE).is_none() {
         return Ok(());

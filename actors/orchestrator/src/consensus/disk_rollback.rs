@@ -64,19 +64,19 @@ pub fn check(env: &Env) -> Result<Verdict, Failure> {
     if let Some(why) = small_file::read::<String>(&*env.disk, OLD_FILE)? {
         return Ok(Verdict::Old(format!("{why}. The data directory {directory} can no longer be used: {REMEDY}")));
     }
-    let now = marker(env)?;
+    let current = marker(env)?;
     // A disk that has never held a Raft log has made no promise that a rollback could undo.
-    let kept = if log_marker::is_noted(env)? { small_file::read::<Kept>(&*env.disk, MARKER_FILE)? } else { None };
-    let has_ctime_changed = kept.as_ref().is_some_and(|kept| kept.changed_ns != now.changed_ns);
-    match kept.and_then(|kept| kept.differs_from(&now)) {
-        Some(what) => Ok(Verdict::Old(format!(
-            "the data directory {directory} was moved or restored ({what}). The node may have lost votes or log entries \
-             that it acknowledged, so it does not join the cluster. If the directory was restored from an older \
-             copy: {REMEDY}. If it was only moved or changed owner while the node was stopped, confirm that with \
-             `nuthatch node vouch`"
+    let saved = if log_marker::is_noted(env)? { small_file::read::<Kept>(&*env.disk, MARKER_FILE)? } else { None };
+    let has_ctime_changed = saved.as_ref().is_some_and(|saved| saved.changed_ns != current.changed_ns);
+    match saved.and_then(|saved| saved.differs_from(&current)) {
+        Some(difference) => Ok(Verdict::Old(format!(
+            "the data directory {directory} was moved or restored ({difference}). The node may have lost votes or log \
+             entries that it acknowledged, so it does not join the cluster. If the directory was restored from an \
+             older copy: {REMEDY}. If it was only moved or changed owner while the node was stopped, confirm that \
+             with `nuthatch node vouch`"
         ))),
         None if has_ctime_changed && !disk_epoch::is_current(&*env.disk) => Ok(Verdict::Uncertain),
-        None => note(env, now).map(|()| Verdict::Newest),
+        None => note(env, current).map(|()| Verdict::Newest),
     }
 }
 
@@ -113,11 +113,11 @@ fn marker(env: &Env) -> Result<Kept, Failure> {
 }
 
 /// Saves the identity file's current mark, unless it is unchanged.
-fn note(env: &Env, mut now: Kept) -> Result<(), Failure> {
-    let kept = small_file::read::<Kept>(&*env.disk, MARKER_FILE)?;
+fn note(env: &Env, mut current: Kept) -> Result<(), Failure> {
+    let saved = small_file::read::<Kept>(&*env.disk, MARKER_FILE)?;
     // Keep the old generation id if it cannot be read this time.
-    now.machine = now.machine.or_else(|| kept.as_ref().and_then(|kept| kept.machine.clone()));
-    if kept.as_ref() == Some(&now) { Ok(()) } else { small_file::write(&*env.disk, MARKER_FILE, &now) }
+    current.machine = current.machine.or_else(|| saved.as_ref().and_then(|saved| saved.machine.clone()));
+    if saved.as_ref() == Some(&current) { Ok(()) } else { small_file::write(&*env.disk, MARKER_FILE, &current) }
 }
 
 #[cfg(test)]

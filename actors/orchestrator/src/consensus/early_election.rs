@@ -53,14 +53,14 @@ impl Core {
         let mut reached_before = true;
         loop {
             rounds::wait(&*self.env.clock, Duration::from_secs(1)).await;
-            let reaches = self.reaches_majority();
+            let reaches_now = self.reaches_majority();
             // A node that returns waits one round more, in which a healthy leader reaches it.
-            let may_elect = reaches && reached_before;
+            let may_elect = reaches_now && reached_before;
             if may_elect != is_enabled {
                 self.raft.runtime_config().elect(may_elect);
                 is_enabled = may_elect;
             }
-            reached_before = reaches;
+            reached_before = reaches_now;
         }
     }
 

@@ -46,8 +46,8 @@ impl Forgeries {
         probe::sometimes(probe::FORGERY);
         tracing::error!(by, first, count, "the leader's ledger contradicts committed entries");
         let forgery = Forgery { by, at: self.env.clock.now(), first: first.clone(), count };
-        let kept = self.first.write(|known| known.get_or_insert(forgery).clone());
-        if let Err(failure) = small_file::write(&*self.env.disk, FILE, &kept) {
+        let first_forgery = self.first.write(|slot| slot.get_or_insert(forgery).clone());
+        if let Err(failure) = small_file::write(&*self.env.disk, FILE, &first_forgery) {
             tracing::warn!(
                 %failure,
                 "cannot save the record of the forged ledger; it will be lost at the next restart"

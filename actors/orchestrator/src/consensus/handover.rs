@@ -73,18 +73,18 @@ impl Log {
     /// Waits until one of these voters has replicated the last entry, and returns its node. Fails if this node stops
     /// leading.
     async fn first_with_whole_log(&self, successors: &[(u64, NodeId)]) -> Result<NodeId, Failure> {
-        let mut found = None;
+        let mut successor = None;
         let mut metrics = self.core.raft.metrics();
         let waiting = metrics.wait_for(|metrics| {
             // Only a leader has replication metrics, so without them there is nothing to wait for.
             let Some(replication) = &metrics.replication else { return true };
             let matched = |voter: &u64| replication.get(voter).copied().flatten().map(|matched| matched.index);
-            found =
+            successor =
                 successors.iter().find(|(voter, _)| matched(voter) == metrics.last_log_index).map(|(_, node)| *node);
-            found.is_some()
+            successor.is_some()
         });
         drop(waiting.await);
-        found.ok_or_else(|| Failure::retry("this orchestrator is not the leader"))
+        successor.ok_or_else(|| Failure::retry("this orchestrator is not the leader"))
     }
 
     /// Answers `TakeOver`, and returns once another voter than the caller leads.

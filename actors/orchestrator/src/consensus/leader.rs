@@ -51,15 +51,15 @@ impl Core {
 
     /// Rejects commands above the cluster version, which some voter might be unable to decode.
     fn check_versions(&self, commands: &[Command]) -> Result<(), Failure> {
-        let level = self.ledger.read().cluster_version();
+        let version = self.ledger.read().cluster_version();
         let is_unsupported = |command: &&Command| match command {
             Command::RaiseVersion { level, .. } => !self.versions.speaks(*level),
-            command => command.level() > level,
+            command => command.level() > version,
         };
         match commands.iter().find(is_unsupported) {
             None => Ok(()),
             Some(command) => Err(Failure::retry(format!(
-                "this needs cluster version {}, but this orchestrator is at {level}: try again after all \
+                "this needs cluster version {}, but this orchestrator is at {version}: try again after all \
                  orchestrators are upgraded",
                 command.level()
             ))),
@@ -84,8 +84,8 @@ impl Core {
         Ok(read.map_or(0, |read| read.index))
     }
 
-    /// Runs `here` if this node is the leader and `there` otherwise, retrying until the timeout or a cut-off.
-    async fn at_leader<T, Here, There, A, B>(&self, here: Here, there: There) -> Result<T, Failure>
+    /// Runs `run_here` if this node is the leader and `call_leader` otherwise, retrying until the timeout or a cut-off.
+    async fn at_leader<T, Here, There, A, B>(&self, run_here: Here, call_leader: There) -> Result<T, Failure>
     where
         Here: Fn() -> A,
         There: Fn(NodeId) -> B,
@@ -94,11 +94,11 @@ impl Core {
     {
         let attempt = || async {
             match self.leader() {
-                Some((voter, _)) if voter == self.voter => tokio::time::timeout(ATTEMPT_TIMEOUT, here()).await.ok(),
+                Some((voter, _)) if voter == self.voter => tokio::time::timeout(ATTEMPT_TIMEOUT, run_here()).await.ok(),
                 Some((voter, node)) => {
                     tokio::select! {
                         biased;
-                        answer = there(node) => Some(answer),
+                        answer = call_leader(node) => Some(answer),
                         () = Box::pin(self.until_replaced(voter, node)) => None,
                     }
                 }

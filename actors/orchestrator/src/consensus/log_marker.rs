@@ -30,8 +30,8 @@ impl LogMarker {
     /// Reads the marker. Fails if the log was lost.
     pub async fn check(env: &Env, log: &Log) -> Result<Self, Failure> {
         let disk = &*env.disk;
-        let noted = is_noted(env)?;
-        let is_gone = log.is_lost() || (noted && !log.has_begun().await);
+        let is_written = is_noted(env)?;
+        let is_gone = log.is_lost() || (is_written && !log.has_begun().await);
         if is_gone {
             return Err(Failure::corrupt(format!(
                 "the Raft log in {} is lost, so this node can no longer vote: replace it with a node that has an \
@@ -39,7 +39,7 @@ impl LogMarker {
                 disk.location()
             )));
         }
-        Ok(Self { env: env.clone(), noted: Arc::new(AtomicBool::new(noted)) })
+        Ok(Self { env: env.clone(), noted: Arc::new(AtomicBool::new(is_written)) })
     }
 
     /// Writes the marker once the log is initialized. Called before each reply to another voter.

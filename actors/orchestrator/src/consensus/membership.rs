@@ -40,7 +40,9 @@ impl Log {
         roster: &BTreeMap<u64, NodeId>,
         alive: &BTreeSet<NodeId>,
     ) -> Result<Option<Step>, Failure> {
-        let Some(step) = self.core.voters().and_then(|now| next_step(&now, roster, alive)) else { return Ok(None) };
+        let Some(step) = self.core.voters().and_then(|current| next_step(&current, roster, alive)) else {
+            return Ok(None);
+        };
         let changes = match &step {
             Step::Learn(voter, node) => ChangeMembers::AddNodes(BTreeMap::from([(*voter, Member { node: *node })])),
             Step::Vote(voters) => ChangeMembers::ReplaceAllVoters(voters.clone()),
@@ -59,10 +61,10 @@ impl Log {
         let metrics = self.core.raft.metrics();
         let metrics = metrics.borrow();
         let membership = metrics.membership_config.membership();
-        let known = membership.nodes().map(|(voter, member)| (*voter, member.node));
+        let raft_members = membership.nodes().map(|(voter, member)| (*voter, member.node));
         membership.get_joint_config().len() == 1
             && membership.learner_ids().next().is_none()
-            && known.eq(roster.iter().map(|(voter, node)| (*voter, *node)))
+            && raft_members.eq(roster.iter().map(|(voter, node)| (*voter, *node)))
     }
 
     /// Whether this node is a voter or learner, in its own view.

@@ -122,7 +122,7 @@ pub struct LogStatus {
     pub voters: Vec<NodeId>,
 }
 
-/// The parameters of `Log::start`.
+/// The parameters of `RaftLog::start`.
 pub struct Opening {
     /// This node's voter id.
     pub voter: u64,
@@ -136,16 +136,16 @@ pub struct Opening {
 
 impl Log {
     /// Opens the log from disk and starts its actor under `supervisor`.
-    pub async fn start(env: &Env, opening: Opening, peers: Peers, supervisor: &ActorCell) -> Result<Self, Failure> {
-        let Opening { voter, empty, may_be_rolled_back, versions } = opening;
-        let refuse = |error: &dyn std::fmt::Display| Failure::internal(format!("cannot start Raft: {error}"));
-        let store = Store::open(env, voter, versions, empty).await?;
+    pub async fn start(env: &Env, options: Opening, peers: Peers, supervisor: &ActorCell) -> Result<Self, Failure> {
+        let Opening { voter, empty: empty_ledger, may_be_rolled_back, versions } = options;
+        let start_failure = |error: &dyn std::fmt::Display| Failure::internal(format!("cannot start Raft: {error}"));
+        let store = Store::open(env, voter, versions, empty_ledger).await?;
         store.memory().set_rollback_suspected(may_be_rolled_back);
-        let (progress, watched) = watch::channel(0);
+        let (applied_sender, applied_receiver) = watch::channel(0);
         let forgeries = Forgeries::open(env)?;
-        let machine = Machine::restore(store.clone(), forgeries.clone(), env.clock.clone(), progress);
+        let machine = Machine::restore(store.clone(), forgeries.clone(), env.clock.clone(), applied_sender);
         let ledger = machine.ledger();
-        let drops = machine.drops();
+        let records_dropped = machine.drops();
         let (entries_per_snapshot, entries_kept) =
             if probe::buggify(Point::SnapshotEarly) { (8, 2) } else { (ENTRIES_PER_SNAPSHOT, ENTRIES_KEPT) };
         let config = Config {
@@ -158,42 +158,42 @@ impl Log {
             max_payload_entries: ENTRIES_PER_MESSAGE,
             ..Config::default()
         };
-        let config = Arc::new(config.validate().map_err(|error| refuse(&error))?);
+        let config = Arc::new(config.validate().map_err(|error| start_failure(&error))?);
         let clocks = Clocks::new(env, &peers);
-        let memory = store.memory().clone();
-        let marker = store.marker().clone();
+        let promises = store.memory().clone();
+        let version_marker = store.marker().clone();
         let is_lost = store.is_lost();
-        let arrivals = Arrivals::new(store.snapshots().clone(), store.marker().clone(), env.blocking.clone());
+        let snapshot_receiver = Arrivals::new(store.snapshots().clone(), store.marker().clone(), env.blocking.clone());
         let acknowledgements = Acknowledgements::new(env.clock.clone());
         let network = Network {
             peers: peers.clone(),
-            memory,
-            marker,
+            memory: promises,
+            marker: version_marker,
             clocks: clocks.clone(),
-            arrivals,
+            arrivals: snapshot_receiver,
             acknowledgements: acknowledgements.clone(),
         };
         let raft = Raft::new(voter, config, network.clone(), store.clone(), machine).await;
-        let raft = raft.map_err(|error| refuse(&error))?;
+        let raft = raft.map_err(|error| start_failure(&error))?;
         let core = Core {
             env: env.clone(),
             raft,
             ledger,
-            progress: watched,
+            progress: applied_receiver,
             peers,
             clocks,
             voter,
             versions,
             contested_term: Arc::default(),
-            drops,
+            drops: records_dropped,
             acknowledgements,
             writing: Arc::default(),
         };
-        let (actor, _) = Actor::spawn_linked(None, Proposer, (core.clone(), store), supervisor.clone())
+        let (proposer, _) = Actor::spawn_linked(None, Proposer, (core.clone(), store), supervisor.clone())
             .await
-            .map_err(|error| refuse(&error))?;
-        let credit = Arc::new(Semaphore::new(limits::PROPOSALS_WAITING_MAX));
-        Ok(Self { actor, core, network, credit, syncs: Arc::default(), is_lost, forgeries })
+            .map_err(|error| start_failure(&error))?;
+        let proposal_permits = Arc::new(Semaphore::new(limits::PROPOSALS_WAITING_MAX));
+        Ok(Self { actor: proposer, core, network, credit: proposal_permits, syncs: Arc::default(), is_lost, forgeries })
     }
 
     /// Whether this disk has a Raft snapshot but has lost its log.
@@ -253,14 +253,14 @@ impl Log {
                  orchestrator",
             )
         })?;
-        let busy = || Failure::retry("Raft is restarting on this orchestrator: try again");
-        let decided =
+        let restarting = || Failure::retry("Raft is restarting on this orchestrator: try again");
+        let result =
             ractor::call!(self.actor, |reply| Message::Propose(Box::new(Pending::new(command, reply, permit))));
-        let (index, outcome) = decided.map_err(|_| busy())??;
+        let (index, outcome) = result.map_err(|_| restarting())??;
         self.core.applied(index).await?;
         match (outcome?, client) {
             (Applied::Granted(lease), Some(client)) => self.core.with_view(&client, lease).map(Applied::Granted),
-            (decided, _) => Ok(decided),
+            (result, _) => Ok(result),
         }
     }
 

@@ -46,17 +46,17 @@ struct Others {
 }
 
 impl Memory {
-    /// Starts from this node's saved promise `kept` and the peers' saved `promises`.
-    pub fn new(voter: u64, kept: Promise, promises: Promises) -> Self {
+    /// Starts from this node's saved promise `own_promise` and the peers' saved `promises`.
+    pub fn new(voter: u64, own_promise: Promise, promises: Promises) -> Self {
         let others = Mutex::new(Others { promises, unsaved: false });
         let verdict = watch::Sender::new(None);
         let rollback_suspected = watch::Sender::new(false);
-        Self(Arc::new(Inner { voter, kept, others, met: Mutex::default(), verdict, rollback_suspected }))
+        Self(Arc::new(Inner { voter, kept: own_promise, others, met: Mutex::default(), verdict, rollback_suspected }))
     }
 
     /// Sets whether a rollback is suspected.
-    pub fn set_rollback_suspected(&self, is_suspect: bool) {
-        self.0.rollback_suspected.send_replace(is_suspect);
+    pub fn set_rollback_suspected(&self, is_suspected: bool) {
+        self.0.rollback_suspected.send_replace(is_suspected);
     }
 
     /// Watches whether a rollback is still suspected.
@@ -111,9 +111,9 @@ impl Memory {
         }
         let remembered = interpret_reply(peers.call(node, GetPromise { voter: self.0.voter }, TIMEOUT).await)?;
         let kept = self.0.kept;
-        let mut met = lock(&self.0.met);
+        let mut consulted = lock(&self.0.met);
         // A concurrent call may have finished first. This reply may then include promises made since startup.
-        if met.contains(&node) {
+        if consulted.contains(&node) {
             return Ok(());
         }
         if is_forgotten(kept, remembered) {
@@ -126,7 +126,7 @@ impl Memory {
             self.0.verdict.send_replace(Some(why.clone()));
             return Err(Failure::retry(why));
         }
-        met.insert(node);
+        consulted.insert(node);
         Ok(())
     }
 }

@@ -72,11 +72,11 @@ impl Actor for Proposer {
         let mut metrics = core.raft.metrics();
         tasks.spawn(async move {
             // The channel itself ends if replication panics.
-            let died = match metrics.wait_for(|metrics| metrics.running_state.is_err()).await {
+            let reason = match metrics.wait_for(|metrics| metrics.running_state.is_err()).await {
                 Ok(metrics) => metrics.running_state.as_ref().err().map(ToString::to_string),
                 Err(_) => None,
             };
-            let _ = myself.cast(Message::Died(died.unwrap_or_else(|| "it panicked".to_owned())));
+            let _ = myself.cast(Message::Died(reason.unwrap_or_else(|| "it panicked".to_owned())));
         });
         tasks.spawn(compact_after_drops(core.clone()));
         tasks.spawn(core.clone().suspend_hopeless_elections());
@@ -92,9 +92,9 @@ impl Actor for Proposer {
     ) -> Result<(), ActorProcessingErr> {
         match message {
             Message::Propose(pending) => state.waiting.push_back(*pending),
-            Message::Finished(batch, decision) => {
+            Message::Finished(batch, result) => {
                 state.busy = false;
-                answer(batch, decision);
+                answer(batch, result);
             }
             Message::Died(reason) => return Err(format!("Raft replication stopped: {reason}").into()),
         }
@@ -111,8 +111,8 @@ impl Actor for Proposer {
                     core.env.clock.sleep(RARE_WAIT).await;
                 }
                 let commands = batch.iter().map(|pending| pending.command.clone()).collect();
-                let decision = core.replicate(commands).await;
-                let _ = myself.cast(Message::Finished(batch, decision));
+                let result = core.replicate(commands).await;
+                let _ = myself.cast(Message::Finished(batch, result));
             });
         }
         Ok(())
@@ -143,10 +143,10 @@ async fn save_commit_index(core: Core, store: Store) {
 /// Writes a Raft snapshot soon after records were dropped. Until then the last one holds them in memory and on disk.
 async fn compact_after_drops(core: Core) {
     /// The steps of one run follow each other closely, and share a snapshot.
-    const PAUSE: std::time::Duration = std::time::Duration::from_secs(10);
+    const DELAY: std::time::Duration = std::time::Duration::from_secs(10);
     loop {
         core.drops.notified().await;
-        core.env.clock.sleep(PAUSE).await;
+        core.env.clock.sleep(DELAY).await;
         if core.raft.trigger().snapshot().await.is_err() {
             return;
         }
@@ -160,10 +160,10 @@ impl State {
         let mut bytes = 0;
         while let Some(pending) = self.waiting.front() {
             bytes += codec::encode(&pending.command).len();
-            let full = batch.len() == limits::COMMANDS_PER_ENTRY_MAX
+            let is_full = batch.len() == limits::COMMANDS_PER_ENTRY_MAX
                 || bytes > limits::ENTRY_BYTES_MAX
                 || probe::buggify(Point::EntryOfOne);
-            if full && !batch.is_empty() {
+            if is_full && !batch.is_empty() {
                 break;
             }
             batch.extend(self.waiting.pop_front());
@@ -173,8 +173,8 @@ impl State {
 }
 
 /// Sends each caller its outcome, ignoring callers that have gone.
-fn answer(batch: Vec<Pending>, decision: Result<wire::ProposalResult, Failure>) {
-    match decision {
+fn answer(batch: Vec<Pending>, result: Result<wire::ProposalResult, Failure>) {
+    match result {
         Ok(wire::ProposalResult { index, outcomes }) if outcomes.len() == batch.len() => {
             for (pending, outcome) in batch.into_iter().zip(outcomes) {
                 let _ = pending.reply.send(Ok((index, outcome)));

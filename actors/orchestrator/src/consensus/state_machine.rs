@@ -35,14 +35,28 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Starts from the current Raft snapshot. `progress` publishes the applied index.
-    pub fn restore(store: Store, forgeries: Forgeries, clock: Arc<dyn Clock>, progress: watch::Sender<u64>) -> Self {
-        let (applied, membership, image) = match store.snapshots().kept() {
-            Some(Kept { meta, snapshot: image }) => (meta.last_log_id, meta.last_membership, image),
+    /// Starts from the current Raft snapshot. `applied_index` publishes the applied index.
+    pub fn restore(
+        store: Store,
+        forgeries: Forgeries,
+        clock: Arc<dyn Clock>,
+        applied_index: watch::Sender<u64>,
+    ) -> Self {
+        let (applied, membership, snapshot) = match store.snapshots().kept() {
+            Some(Kept { meta, snapshot }) => (meta.last_log_id, meta.last_membership, snapshot),
             None => (None, Membership::default(), store.snapshots().empty()),
         };
-        let ledger = Shared::new(Ledger::clone(&image.0));
-        let machine = Self { ledger, applied, membership, progress, store, clock, forgeries, drops: Arc::default() };
+        let ledger = Shared::new(Ledger::clone(&snapshot.0));
+        let machine = Self {
+            ledger,
+            applied,
+            membership,
+            progress: applied_index,
+            store,
+            clock,
+            forgeries,
+            drops: Arc::default(),
+        };
         machine.publish_progress();
         machine
     }
@@ -85,8 +99,8 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
     }
 }
 
-fn snapshot(Kept { meta, snapshot: image }: Kept) -> Snapshot<TypeConfig> {
-    Snapshot { meta, snapshot: Box::new(image) }
+fn snapshot(Kept { meta, snapshot }: Kept) -> Snapshot<TypeConfig> {
+    Snapshot { meta, snapshot: Box::new(snapshot) }
 }
 
 impl RaftStateMachine<TypeConfig> for Machine {
@@ -107,13 +121,13 @@ impl RaftStateMachine<TypeConfig> for Machine {
         for entry in entries {
             outcomes.push(match entry.payload {
                 EntryPayload::Blank => Vec::new(),
-                EntryPayload::Normal(decided) => {
+                EntryPayload::Normal(batch) => {
                     let is_drop =
                         |command: &Command| matches!(command, Command::Prune { step: PruneStep::Drop { .. }, .. });
-                    if decided.commands.iter().any(is_drop) {
+                    if batch.commands.iter().any(is_drop) {
                         self.drops.notify_one();
                     }
-                    self.ledger.write(|ledger| ledger.apply(entry.log_id.index, &decided))
+                    self.ledger.write(|ledger| ledger.apply(entry.log_id.index, &batch))
                 }
                 EntryPayload::Membership(membership) => {
                     self.membership = Membership::new(Some(entry.log_id), membership);
@@ -128,11 +142,11 @@ impl RaftStateMachine<TypeConfig> for Machine {
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder {
-        let image = RaftSnapshot(Arc::new(self.ledger.read().clone()));
+        let snapshot = RaftSnapshot(Arc::new(self.ledger.read().clone()));
         let last_log_id = self.applied;
         let snapshot_id = last_log_id.map_or(0, |last| last.index).to_string();
         let meta = SnapshotMeta { last_log_id, last_membership: self.membership.clone(), snapshot_id };
-        Builder { kept: Kept { meta, snapshot: image }, store: self.store.clone() }
+        Builder { kept: Kept { meta, snapshot }, store: self.store.clone() }
     }
 
     /// Required by openraft but never called: snapshots arrive through `network::snapshot_transfer`.
@@ -140,19 +154,19 @@ impl RaftStateMachine<TypeConfig> for Machine {
         Ok(Box::new(self.store.snapshots().empty()))
     }
 
-    async fn install_snapshot(&mut self, meta: &SnapshotMeta, image: Box<RaftSnapshot>) -> Result<(), StorageError> {
+    async fn install_snapshot(&mut self, meta: &SnapshotMeta, received: Box<RaftSnapshot>) -> Result<(), StorageError> {
         probe::sometimes("a voter gets the ledger as a snapshot");
         if probe::buggify(Point::SnapshotReadSlowly) {
             self.clock.sleep(Duration::from_secs(3)).await;
         }
         let leader = self.store.read_vote().await?.and_then(|vote| vote.leader_id().voted_for());
-        let contradictions = image.0.contradictions(&self.ledger.read());
+        let contradictions = received.0.contradictions(&self.ledger.read());
         self.forgeries.note(leader, &contradictions);
-        let kept = Kept { meta: meta.clone(), snapshot: RaftSnapshot::clone(&image) };
-        self.store.keep_raft_snapshot(kept).await.inspect_err(|_| self.store.give_up_raft_snapshot())?;
+        let to_save = Kept { meta: meta.clone(), snapshot: RaftSnapshot::clone(&received) };
+        self.store.keep_raft_snapshot(to_save).await.inspect_err(|_| self.store.give_up_raft_snapshot())?;
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
-        self.ledger.write(|ledger| *ledger = Ledger::clone(&image.0));
+        self.ledger.write(|ledger| *ledger = Ledger::clone(&received.0));
         self.publish_progress();
         Ok(())
     }

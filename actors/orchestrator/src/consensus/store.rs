@@ -78,9 +78,9 @@ struct Covered {
 }
 
 impl Store {
-    /// Opens the log in the data directory. `empty` is the ledger before the first entry. An unsupported cluster
+    /// Opens the log in the data directory. `empty_ledger` is the ledger before the first entry. An unsupported cluster
     /// version is `Invalid`, and the log is left unchanged.
-    pub async fn open(env: &Env, voter: u64, versions: ClusterVersions, empty: Ledger) -> Result<Self, Failure> {
+    pub async fn open(env: &Env, voter: u64, versions: ClusterVersions, empty_ledger: Ledger) -> Result<Self, Failure> {
         let database = Db::open(env, DATABASE).await?;
         // Both tables exist from the start, so that readers never meet a missing one.
         let create_tables = |transaction: &redb::WriteTransaction| {
@@ -93,24 +93,25 @@ impl Store {
         let version = database
             .read(|transaction| meta(transaction, CLUSTER_VERSION))
             .map_err(|error| database.failure(&error))?;
-        let marker = VersionMarker::new(versions, version.unwrap_or(cluster_version::FIRST), &env.disk.location())?;
-        let (snapshots, newest) = RaftSnapshotStore::open(env, versions, empty).await?;
+        let version_marker =
+            VersionMarker::new(versions, version.unwrap_or(cluster_version::FIRST), &env.disk.location())?;
+        let (snapshots, newest) = RaftSnapshotStore::open(env, versions, empty_ledger).await?;
         if let Some(newest) = &newest {
-            marker.raise(newest.snapshot.0.cluster_version());
+            version_marker.raise(newest.snapshot.0.cluster_version());
         }
-        let last = newest.and_then(|newest| newest.last());
+        let snapshot_end = newest.and_then(|newest| newest.last());
 
         let read_state = |transaction: &ReadTransaction| {
-            let lacks_vote = meta::<Vote<u64>>(transaction, VOTE)?.is_none() && last.is_some();
+            let lacks_vote = meta::<Vote<u64>>(transaction, VOTE)?.is_none() && snapshot_end.is_some();
             let is_lost = lacks_vote || meta(transaction, LOST)?.unwrap_or(false);
-            let promised = kept(transaction, last)?;
+            let own_promise = kept(transaction, snapshot_end)?;
             let promises = meta(transaction, PROMISES)?;
             let committed = meta::<Option<LogId>>(transaction, COMMITTED)?.flatten();
             let purged = meta(transaction, PURGED)?;
-            Ok((promised, promises, committed, purged, is_lost))
+            Ok((own_promise, promises, committed, purged, is_lost))
         };
         let state = database.read(read_state).map_err(|error| database.failure(&error))?;
-        let (promised, promises, committed, purged, is_lost) = state;
+        let (own_promise, promises, committed, purged, is_lost) = state;
 
         // A snapshot without a vote means that the log was lost. Save that fact, so that a later vote cannot hide it.
         if is_lost {
@@ -120,7 +121,7 @@ impl Store {
             };
             database.write(Durability::Immediate, mark_lost).await.map_err(|error| database.failure(&error))?;
         }
-        let has_gap_after_snapshot = purged > last;
+        let has_gap_after_snapshot = purged > snapshot_end;
         if has_gap_after_snapshot {
             return Err(Failure::corrupt(format!(
                 "the Raft snapshot in {} is missing, is older than the start of the log, or was written by a \
@@ -129,10 +130,10 @@ impl Store {
             )));
         }
         Ok(Self {
-            covered: watch::Sender::new(Covered { index: last.map(|last| last.index), is_broken: false }),
+            covered: watch::Sender::new(Covered { index: snapshot_end.map(|end| end.index), is_broken: false }),
             database,
-            memory: Memory::new(voter, promised, promises.unwrap_or_default()),
-            marker,
+            memory: Memory::new(voter, own_promise, promises.unwrap_or_default()),
+            marker: version_marker,
             snapshots,
             committed: Arc::new(Mutex::new(committed)),
             is_lost,
@@ -205,16 +206,16 @@ impl Store {
     }
 
     /// Saves a Raft snapshot as the current one, unless that is newer.
-    pub async fn keep_raft_snapshot(&self, kept: Kept) -> Result<(), StorageError> {
-        let last = kept.last();
-        let level = kept.snapshot.0.cluster_version();
-        let is_saved = self.snapshots.keep(kept).await.map_err(|error| {
+    pub async fn keep_raft_snapshot(&self, saved: Kept) -> Result<(), StorageError> {
+        let last = saved.last();
+        let version = saved.snapshot.0.cluster_version();
+        let is_saved = self.snapshots.keep(saved).await.map_err(|error| {
             let failure = self.snapshots.failure(&error);
             tracing::error!("{failure}");
             StorageError::from(openraft::StorageIOError::write_snapshot(None, &failure))
         })?;
         if is_saved {
-            self.marker.raise(level);
+            self.marker.raise(version);
             // A newer snapshot may have been saved meanwhile.
             self.covered.send_modify(|covered| covered.index = covered.index.max(last.map(|last| last.index)));
         }
@@ -238,12 +239,12 @@ fn last_entry(transaction: &ReadTransaction) -> Io<Option<RaftEntry>> {
 }
 
 /// This node's latest promise according to its disk: the saved vote, and the highest index in the log or in the Raft
-/// snapshot, whose position is `image`.
-fn kept(transaction: &ReadTransaction, image: Option<LogId>) -> Io<Promise> {
+/// snapshot, whose position is `snapshot_end`.
+fn kept(transaction: &ReadTransaction, snapshot_end: Option<LogId>) -> Io<Promise> {
     let vote: Option<Vote<u64>> = meta(transaction, VOTE)?;
     let purged: Option<LogId> = meta(transaction, PURGED)?;
     let last = last_entry(transaction)?.map(|entry| entry.log_id);
-    let ends = [last, purged, image];
+    let ends = [last, purged, snapshot_end];
     let leader = vote.map(|vote| *vote.leader_id()).unwrap_or_default();
     Ok(Promise {
         term: leader.term,
@@ -307,7 +308,7 @@ impl RaftLogStorage<TypeConfig> for Store {
         I::IntoIter: OptionalSend,
     {
         let entries: Vec<RaftEntry> = entries.into_iter().collect();
-        let level = self.marker.raised_by(&entries);
+        let raised_version = self.marker.raised_by(&entries);
         let entries: Vec<(u64, Vec<u8>)> =
             entries.iter().map(|entry| (entry.log_id.index, codec::encode(entry))).collect();
         let committed = codec::encode(&*self.committed());
@@ -322,14 +323,14 @@ impl RaftLogStorage<TypeConfig> for Store {
             if let Some(promises) = promises {
                 table.insert(PROMISES, promises.as_slice())?;
             }
-            if let Some(level) = level {
-                table.insert(CLUSTER_VERSION, codec::encode(&level).as_slice())?;
+            if let Some(raised_version) = raised_version {
+                table.insert(CLUSTER_VERSION, codec::encode(&raised_version).as_slice())?;
             }
             Ok(())
         })
         .await?;
-        if let Some(level) = level {
-            self.marker.raise(level);
+        if let Some(raised_version) = raised_version {
+            self.marker.raise(raised_version);
         }
         callback.log_io_completed(Ok(()));
         Ok(())

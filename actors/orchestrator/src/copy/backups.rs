@@ -56,10 +56,12 @@ impl Task {
     pub(super) fn request_backup(&self, heads: &[ObjectName]) {
         let records = self.context.records.set().read().digest();
         let applied = self.context.log.ledger().read().changed().unwrap_or_default();
-        let is_current = matches!(
-            self.backup(),
-            Some(CopyBackup::Written(head, of)) if heads.contains(&head) && (of.records, of.applied) == (records, applied)
-        );
+        let is_current = match self.backup() {
+            Some(CopyBackup::Written(head, fingerprint)) => {
+                heads.contains(&head) && fingerprint.records == records && fingerprint.applied == applied
+            }
+            _ => false,
+        };
         if !is_current {
             let copy = (self.repository(), self.own.location.slot);
             self.context.copy_backups.write(|backups| backups.insert(copy, CopyBackup::Wanted));

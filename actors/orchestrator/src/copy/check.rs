@@ -45,12 +45,12 @@ fn count_harmful(damage: &CopyDamage, before: &CopyDamage, counted_before: u64) 
 
 impl Task {
     /// Checks and records what the copy lacks from before `began`. Returns the value for `CopyRound::damaged`.
-    pub(super) async fn check_damage(&self, began: UnixMillis, leads: &Leads) -> Result<u64, Failure> {
+    pub(super) async fn check_damage(&self, began: UnixMillis, hints: &Leads) -> Result<u64, Failure> {
         let before = self.state()?;
         let mut damage = CopyDamage::default();
         for _ in 0..PASSES_MAX {
             let recorded = Holdings::of(&self.state()?).damage().clone();
-            damage = Box::pin(self.find_damage(began, &recorded, leads)).await?;
+            damage = Box::pin(self.find_damage(began, &recorded, hints)).await?;
             if damage == recorded || !self.records_damage() {
                 break;
             }
@@ -107,14 +107,14 @@ impl Task {
         &self,
         began: UnixMillis,
         recorded: &CopyDamage,
-        leads: &Leads,
+        hints: &Leads,
     ) -> Result<CopyDamage, Failure> {
         let primary_damage = self.known_damage();
         let lost_in_primary: BTreeSet<ObjectKey> =
-            primary_damage.suspects.iter().chain(&leads.skipped).copied().collect();
+            primary_damage.suspects.iter().chain(&hints.skipped).copied().collect();
         let candidates: BTreeSet<ObjectKey> = lost_in_primary.iter().copied().chain(recorded.keys()).collect();
         let has_lacked = !recorded.snapshots.is_empty() || recorded.has_unlisted_snapshots;
-        let may_lack = has_lacked || leads.lacks_data || !primary_damage.incomplete.is_empty();
+        let may_lack = has_lacked || hints.lacks_data || !primary_damage.incomplete.is_empty();
         if candidates.is_empty() && !may_lack {
             return Ok(CopyDamage::default());
         }

@@ -27,13 +27,13 @@ where
             && failures.len() < FAILURES_MAX
         {
             bytes_free -= len.min(bytes_max);
-            let done = Box::pin(work(object, len));
-            running.push(async move { (object, len, done.await) });
+            let started = Box::pin(work(object, len));
+            running.push(async move { (object, len, started.await) });
             next = waiting.next();
         }
-        let Some((object, len, done)) = running.next().await else { break };
+        let Some((object, len, result)) = running.next().await else { break };
         bytes_free += len.min(bytes_max);
-        match done {
+        match result {
             Ok(true) => selected.insert(object, len),
             Ok(false) => {}
             Err(failure) => failures.push(failure),

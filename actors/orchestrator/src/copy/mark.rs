@@ -114,8 +114,8 @@ impl<'a> CopiedDomain<'a> {
         let results = walk.finish().await?;
         let mut marked =
             Marked { mark, snapshots: 0, broken: Vec::new(), incomplete: Vec::new(), is_missing_data: false };
-        for ((member, found), visited) in members.iter().zip(results).zip(visited) {
-            self.record_member(member, found, visited, &mut marked);
+        for ((member, member_results), visited) in members.iter().zip(results).zip(visited) {
+            self.record_member(member, member_results, visited, &mut marked);
         }
         Ok(marked)
     }
@@ -206,22 +206,22 @@ impl<'a> CopiedDomain<'a> {
     }
 
     /// Adds the results of one member's snapshots to `marked`. If an unpurged one is broken, the packs that its walk
-    /// `visited` are queued for `repair`.
+    /// `visited` are queued for `repair_failed_reads`.
     fn record_member(
         &self,
         member: &MemberRoots,
-        found: Vec<Found>,
+        results: Vec<Found>,
         mut visited: BTreeSet<Object>,
         marked: &mut Marked,
     ) {
-        for (root, found) in member.roots.iter().zip(found) {
+        for (root, result) in member.roots.iter().zip(results) {
             marked.snapshots += 1;
-            marked.is_missing_data |= found.is_missing_data;
-            if found.is_broken && !root.was_purged {
+            marked.is_missing_data |= result.is_missing_data;
+            if result.is_broken && !root.was_purged {
                 marked.broken.push((member.name.clone(), root.id));
                 self.questionable.write(|objects| objects.append(&mut visited));
             }
-            if found.is_missing_data && !root.was_purged {
+            if result.is_missing_data && !root.was_purged {
                 marked.incomplete.push(root.id);
             }
         }

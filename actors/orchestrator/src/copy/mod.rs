@@ -75,7 +75,7 @@ pub struct Memory {
 impl Task {
     /// Claims a location.
     pub async fn open(context: &Context, storage: &Storage, slot: Slot) -> Result<Self, Failure> {
-        let own = LocationStore::open(context, storage, slot)?;
+        let target = LocationStore::open(context, storage, slot)?;
         let primary = LocationStore::open(context, storage, storage.primary().slot)?;
         let claim = match context.log.propose(Command::ClaimLocation { repository: storage.repository, slot }).await? {
             Applied::Claimed(claim) => claim,
@@ -85,7 +85,7 @@ impl Task {
         let context = context.clone();
         let storage = storage.clone();
         let confirmed_damage = Shared::new(BTreeSet::new());
-        let task = Self { context, own, primary, storage, claim, progress, confirmed_damage };
+        let task = Self { context, own: target, primary, storage, claim, progress, confirmed_damage };
         task.check_claim().await?;
         Ok(task)
     }
@@ -131,8 +131,8 @@ impl Task {
 
     /// Fails unless this location and the primary are online.
     pub async fn check_online(&self) -> Result<(), Failure> {
-        let (own, primary) = tokio::join!(self.own.check_marker(), self.primary.check_marker());
-        own.and(primary)
+        let (target, primary) = tokio::join!(self.own.check_marker(), self.primary.check_marker());
+        target.and(primary)
     }
 
     /// Does the work that is due, and reports its progress.

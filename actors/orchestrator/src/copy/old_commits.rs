@@ -22,8 +22,8 @@ impl Task {
         was_lost: impl Fn(Object) -> bool + Copy,
         sent: &mut Sent,
     ) -> Result<(), Failure> {
-        for some in clients.chunks(limits::COPY_OBJECTS_IN_FLIGHT) {
-            let directories: Vec<String> = some.iter().map(|client| format!("{COMMITS}/{client}")).collect();
+        for batch in clients.chunks(limits::COPY_OBJECTS_IN_FLIGHT) {
+            let directories: Vec<String> = batch.iter().map(|client| format!("{COMMITS}/{client}")).collect();
             let (mut offered, present) = tokio::try_join!(source.list(&directories), target.list(&directories))?;
             offered.remove(|commit| !start.is_old_commit(*commit));
             let Difference { only_primary: missing, unequal, .. } = Difference::between(offered, present);

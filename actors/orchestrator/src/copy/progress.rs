@@ -64,13 +64,13 @@ impl Task {
     pub(super) async fn report_progress(&self) -> Failure {
         let clock = &self.context.env.clock;
         let began = clock.monotonic();
-        let mut checked = began;
+        let mut checked_at = began;
         loop {
             let elapsed = clock.monotonic().saturating_sub(began);
             clock.sleep((elapsed / 30).clamp(REPORT_PAUSE_MIN, REPORT_PAUSE_MAX)).await;
             let mut reported = self.step(self.progress.report()).await;
-            if clock.monotonic() >= checked + CHECK_INTERVAL {
-                checked = clock.monotonic();
+            if clock.monotonic() >= checked_at + CHECK_INTERVAL {
+                checked_at = clock.monotonic();
                 reported = self.check_current().await;
             }
             match reported {

@@ -59,8 +59,8 @@ impl Task {
 
     /// Repairs these suspect objects from the copies, and returns them to use.
     pub async fn repair_suspects(&self, mut keys: Vec<ObjectKey>) -> Result<(), Failure> {
-        let waiting = self.segments_awaiting_round();
-        keys.retain(|key| !waiting.contains(key));
+        let awaiting_round = self.segments_awaiting_round();
+        keys.retain(|key| !awaiting_round.contains(key));
         let repaired = self.repair_suspects_from(&self.online_copies().await, keys.clone()).await;
         self.context.rescues.note_repair(self.repository(), &keys);
         repaired

@@ -87,7 +87,7 @@ impl Task {
                 tokio::try_join!(self.own.check_owner(), primary, self.list_copy(&start))
             };
             let (heads, primary, copy) = Box::pin(listings).await?;
-            let listing = clock.monotonic().saturating_sub(began);
+            let listing_time = clock.monotonic().saturating_sub(began);
             self.request_backup(&heads);
 
             let packs = Box::pin(self.required_packs(&start, &copy.objects)).await?;
@@ -116,12 +116,12 @@ impl Task {
             // Neither must an object that cannot be replaced, as under a credential that may not delete.
             let replacing =
                 concurrent::select(&damaged, self.own.bytes_in_flight(), |object, _| self.repair_both(object));
-            let (replaced, unreplaced) = match replacing.await {
+            let (replaced, replace_failure) = match replacing.await {
                 Ok(replaced) => (replaced, None),
                 Err(failure) if failure.code == Code::Fenced => return Err(failure),
                 Err(failure) => (Listing::default(), Some(failure)),
             };
-            has_replaced |= !replaced.is_empty() || unreplaced.is_some();
+            has_replaced |= !replaced.is_empty() || replace_failure.is_some();
             let is_sent = Box::pin(self.send_forward(&start, only_primary, &mut sent)).await?;
             if !is_sent {
                 self.pause_after_interruption(&mut interruptions).await;
@@ -139,8 +139,8 @@ impl Task {
                 }
             }
             // An attempt to replace an object may have changed the copy's damage, so the last check is outdated.
-            let last = if has_replaced { None } else { memory.round.as_ref() };
-            let damaged = Box::pin(self.check_if_changed(&start, &sent, last)).await?;
+            let last_round = if has_replaced { None } else { memory.round.as_ref() };
+            let damaged = Box::pin(self.check_if_changed(&start, &sent, last_round)).await?;
             self.await_backup().await?;
 
             let Sent { objects, bytes, skipped, .. } = sent;
@@ -150,10 +150,11 @@ impl Task {
                 CopyRound { began: start.at, ended: self.context.now(), objects, bytes, returned, damaged, stored };
             self.step(CopyStep::Round(round)).await?;
             tracing::info!(copy = self.own.name(), objects, bytes, returned, damaged, "copy round finished");
-            memory.round = Some(LastRound { listing, damage: start.damage, is_unhindered: skipped.is_empty() });
+            memory.round =
+                Some(LastRound { listing: listing_time, damage: start.damage, is_unhindered: skipped.is_empty() });
             // The scrub and the sweep that follow read this round from the ledger.
             self.context.log.sync().await?;
-            return unreplaced.map_or(repaired.map(drop), Err);
+            return replace_failure.map_or(repaired.map(drop), Err);
         }
         Err(Failure::retry("prunes or incomplete listings kept interrupting the round; it will be tried again"))
     }
@@ -213,9 +214,9 @@ impl Task {
         let returned_before = returned.objects;
         self.send_back(start, only_copy, returned).await?;
         // The return of one of these segments rebuilds the index from the packs, so they come last.
-        let waiting = self.segments_awaiting_round();
-        let repairable_now = repairable.iter().copied().filter(|key| !waiting.contains(key)).collect();
-        for keys in [repairable_now, waiting.iter().copied().collect()] {
+        let awaiting_round = self.segments_awaiting_round();
+        let repairable_now = repairable.iter().copied().filter(|key| !awaiting_round.contains(key)).collect();
+        for keys in [repairable_now, awaiting_round.iter().copied().collect()] {
             self.repair_suspects_from(std::slice::from_ref(&self.own), keys).await?;
         }
 
@@ -260,22 +261,27 @@ impl Task {
             .collect())
     }
 
-    /// Checks the copy's damage, unless the result of the `last` round still stands. Some losses last for good, and must
-    /// not cost a mark in every round. Returns the value for `CopyRound::damaged`.
-    async fn check_if_changed(&self, start: &Start, sent: &Sent, last: Option<&LastRound>) -> Result<u64, Failure> {
-        let known = self.known_damage();
+    /// Checks the copy's damage, unless the result of the `last_round` round still stands. Some losses last for good,
+    /// and must not cost a mark in every round. Returns the value for `CopyRound::damaged`.
+    async fn check_if_changed(
+        &self,
+        start: &Start,
+        sent: &Sent,
+        last_round: Option<&LastRound>,
+    ) -> Result<u64, Failure> {
+        let primary_damage = self.known_damage();
         let skipped: Vec<ObjectKey> = sent.skipped.iter().filter_map(Object::key).collect();
-        let is_primary_unchanged =
-            last.is_some_and(|last| last.damage == known) && skipped.iter().all(|key| known.suspects.contains(key));
+        let is_primary_unchanged = last_round.is_some_and(|last_round| last_round.damage == primary_damage)
+            && skipped.iter().all(|key| primary_damage.suspects.contains(key));
 
         let state = self.state()?;
         let holdings = Holdings::of(&state);
         let damage = holdings.damage();
         let shortfall = holdings.shortfall(&self.context.log.ledger().read(), &self.repository());
         // The round may have brought data that attestation has not seen yet, and a person waits for the answer.
-        let is_asked = state.requested > state.answered && !damage.snapshots.is_empty();
+        let is_requested = state.requested > state.answered && !damage.snapshots.is_empty();
         let may_have_gained =
-            is_asked || damage.has_unlisted_snapshots || shortfall.is_none_or(|shortfall| shortfall.curable > 0);
+            is_requested || damage.has_unlisted_snapshots || shortfall.is_none_or(|shortfall| shortfall.curable > 0);
 
         if is_primary_unchanged && !may_have_gained && damage.unchecked.is_empty() {
             return Ok(self.count_damaged(start.at, damage, &state));

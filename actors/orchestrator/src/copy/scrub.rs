@@ -37,9 +37,9 @@ impl Task {
         self.progress.begin(CopyPhase::Reading, objects.count(), objects.bytes());
         for start in (0..count).step_by(PREFIXES_PER_STEP.into()) {
             let end = count.min(start + PREFIXES_PER_STEP);
-            let some = objects.extract(|object| is_within(object, start..end));
+            let batch = objects.extract(|object| is_within(object, start..end));
             let scrub_object = |object, len| self.scrub_object(object, len, count == PREFIXES);
-            concurrent::select(&some, self.own.bytes_in_flight(), scrub_object).await?;
+            concurrent::select(&batch, self.own.bytes_in_flight(), scrub_object).await?;
             let next = u16::from(position.next) + end - start;
             // A read of all objects can begin at any position, and must end after the repairs that it makes.
             if next >= PREFIXES || end == PREFIXES {
@@ -63,9 +63,9 @@ impl Task {
         // A failed scheduled scrub stays due, but nothing repeats a requested one, so it must reach a verdict itself.
         if is_full_read
             && verified.is_err()
-            && let Some(pause) = self.own.time_until_damaged(object)
+            && let Some(delay) = self.own.time_until_damaged(object)
         {
-            self.context.env.clock.sleep(pause).await;
+            self.context.env.clock.sleep(delay).await;
             verified = Box::pin(self.verify(&self.own, object)).await;
         }
         let is_replaced = verified?;

@@ -36,7 +36,7 @@ use crate::{
 pub const COMMITS: &str = "client";
 /// The directory of all packs, segments and records.
 pub const DATA: &str = "domain";
-/// Uploads rely on a reading of the marker that is at most this old. `Task::transfer` confirms them afterwards.
+/// Uploads rely on a reading of the marker that is at most this old. `LocationTask::transfer` confirms them afterwards.
 const MARKER_AGE_MAX: Duration = Duration::from_secs(1);
 /// The time for which the objects in flight may fill a limited line. More would only bring each closer to its timeout.
 const THROTTLED_SECS: u64 = 4;
@@ -136,7 +136,7 @@ impl LocationStore {
             Err(failure) if failure.code == Code::Invalid => return Err(self.with_refill(failure)),
             answer => answer?,
         };
-        let holds = match marker {
+        let problem = match marker {
             Marker::Ours => return Ok(()),
             Marker::Missing => "does not hold the repository's marker",
             Marker::Foreign(_) => "holds another repository",
@@ -146,7 +146,7 @@ impl LocationStore {
              `nuthatch storage undelete` may bring its objects back: see {}",
             Cure::Status
         );
-        let failure = Failure::new(Code::Unavailable, format!("{} {holds}: {advice}", self.name()));
+        let failure = Failure::new(Code::Unavailable, format!("{} {problem}: {advice}", self.name()));
         Err(if marker == Marker::Missing { self.with_refill(failure) } else { failure })
     }
 

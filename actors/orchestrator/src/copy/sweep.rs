@@ -42,10 +42,10 @@ impl Task {
         let mut only_copy: Listing = prunable.filter(|(object, _)| !primary.contains(object)).collect();
         drop(primary);
 
-        let mut leads = Leads::default();
+        let mut hints = Leads::default();
         for domain in self.domains() {
             let swept =
-                Box::pin(self.sweep_domain(domain, &copy.objects, &mut only_copy, request, &mut sweep, &mut leads))
+                Box::pin(self.sweep_domain(domain, &copy.objects, &mut only_copy, request, &mut sweep, &mut hints))
                     .await;
             if let Err(failure) = swept {
                 let problem = retry_or_report(failure, memory)?;
@@ -57,7 +57,7 @@ impl Task {
         let CopySweep { objects, bytes, kept, problem, .. } = sweep.clone();
         let stored = (bytes > bytes_before).then(|| copy.bytes().saturating_sub(bytes - bytes_before));
         drop(copy);
-        Box::pin(self.update_round(stored, &leads)).await?;
+        Box::pin(self.update_round(stored, &hints)).await?;
         memory.deleted = (objects, bytes);
         tracing::info!(copy = self.own.name(), objects, bytes, kept, problem, "copy sweep finished");
         self.step(CopyStep::Sweep(sweep)).await?;
@@ -69,13 +69,14 @@ impl Task {
     }
 
     /// Corrects the last round by the copy's new size, and by the damage that the sweep has found or deleted.
-    async fn update_round(&self, stored: Option<u64>, leads: &Leads) -> Result<(), Failure> {
+    async fn update_round(&self, stored: Option<u64>, hints: &Leads) -> Result<(), Failure> {
         let state = self.state()?;
         let Some(round) = state.round else { return Ok(()) };
         let mut updated = CopyRound { stored: stored.unwrap_or(round.stored), ..round };
-        let has_rot = state.damage().is_some_and(|damage| damage.objects.iter().any(|object| !object.is_missing));
-        if leads.lacks_data || round.damaged > 0 || has_rot || self.has_unchecked_damage()? {
-            updated.damaged = self.check_damage(round.began, leads).await?;
+        let has_corrupt_objects =
+            state.damage().is_some_and(|damage| damage.objects.iter().any(|object| !object.is_missing));
+        if hints.lacks_data || round.damaged > 0 || has_corrupt_objects || self.has_unchecked_damage()? {
+            updated.damaged = self.check_damage(round.began, hints).await?;
         }
         if updated != round {
             self.step(CopyStep::Round(updated)).await?;
@@ -96,7 +97,7 @@ impl Task {
     }
 
     /// Checks one domain's snapshots in the copy and, if deleting is allowed, deletes the pruned objects that are due
-    /// and that no snapshot there needs. The results are added to `sweep` and `leads`.
+    /// and that no snapshot there needs. The results are added to `sweep` and `hints`.
     async fn sweep_domain(
         &self,
         domain: DomainId,
@@ -104,13 +105,13 @@ impl Task {
         only_copy: &mut Listing,
         request: CopyRequest,
         sweep: &mut CopySweep,
-        leads: &mut Leads,
+        hints: &mut Leads,
     ) -> Result<(), Failure> {
         self.progress.begin(CopyPhase::Checking, 0, 0);
         let copied = CopiedDomain::new(self, domain, copy)?;
         let marked = copied.mark_and_repair().await?;
         sweep.snapshots += marked.snapshots;
-        leads.lacks_data |= !marked.incomplete.is_empty();
+        hints.lacks_data |= !marked.incomplete.is_empty();
         if !marked.broken.is_empty() {
             return Err(Failure::invalid(format!(
                 "the directories of {} cannot be read in the copy, and the primary could not repair them, so nothing \
@@ -158,8 +159,8 @@ impl Task {
     async fn delete_all(&self, objects: &Listing, request: CopyRequest, sweep: &mut CopySweep) -> Result<(), Failure> {
         let mut rest = objects.iter();
         loop {
-            let some: Listing = rest.by_ref().take(DELETES_PER_CHECK).collect();
-            if some.is_empty() {
+            let batch: Listing = rest.by_ref().take(DELETES_PER_CHECK).collect();
+            if batch.is_empty() {
                 return Ok(());
             }
             // A promotion is refused while the ledger shows this phase, so it is committed before the record is checked.
@@ -168,7 +169,7 @@ impl Task {
             if !self.may_delete(request) {
                 return Ok(());
             }
-            let deleted = concurrent::select(&some, u64::MAX, |object, len| self.delete_pruned(object, len)).await?;
+            let deleted = concurrent::select(&batch, u64::MAX, |object, len| self.delete_pruned(object, len)).await?;
             sweep.objects += deleted.count();
             sweep.bytes += deleted.bytes();
         }

@@ -7,7 +7,7 @@ use std::{
 
 use protocol::ids::{ClientId, DomainId, RepositoryId};
 
-/// A domain is crowded if this many different members have asked within `PERIOD`. One client alone never waits.
+/// A domain is crowded if this many different members have asked within `CROWD_PERIOD`. One client alone never waits.
 const MEMBERS: usize = 5;
 const PERIOD: Duration = Duration::from_secs(5);
 

@@ -73,18 +73,18 @@ async fn request_repair(
 
     tracing::warn!(copy = copy.storage.name, client = client.short(), "a client has found damage in a copy");
     // Damage that the ledger cannot list is found again by reading the whole copy.
-    let mut read = !corrupt.is_empty();
+    let mut needs_full_read = !corrupt.is_empty();
     let records_damage = context.log.ledger().read().cluster_version() >= cluster_version::COPY_DAMAGE;
-    if read
+    if needs_full_read
         && records_damage
         && let Some(claim) = state.claim
     {
         let all_fit_in_ledger = corrupt.len() + holdings.damage().unchecked.len() < limits::COPY_UNCHECKED_OBJECTS_MAX;
         let step = CopyStep::Corrupt { slot, objects: corrupt };
         let is_recorded = context.log.propose(Command::Copy { repository, slot, claim, step }).await.is_ok();
-        read = !is_recorded || !all_fit_in_ledger;
+        needs_full_read = !is_recorded || !all_fit_in_ledger;
     }
-    let request = CopyRequest { read, prune: false };
+    let request = CopyRequest { read: needs_full_read, prune: false };
     context.log.propose(Command::RequestCopy { repository, slot, request }).await.map(drop)
 }
 

@@ -96,7 +96,7 @@ pub struct MissingChunkFinder<'a> {
     costs: Mutex<RangeCosts>,
     /// Whether every consulted segment was readable.
     all_read: AtomicBool,
-    /// Whether `published` includes segments that only the client vouches for. Then no pack is marked as suspect.
+    /// Whether `segments` includes segments that only the client vouches for. Then no pack is marked as suspect.
     has_own_segments: bool,
 }
 
@@ -134,8 +134,8 @@ impl<'a> MissingChunkFinder<'a> {
 
     /// The stored lengths of those of these sorted chunks that the index knows, in suspect packs too.
     pub async fn lengths(&self, ids: &[ChunkId]) -> Result<BTreeMap<ChunkId, u32>, Failure> {
-        let (found, _) = lookup::seek(self.store, self.published.clone(), ids, &self.heads).await?;
-        Ok(found.into_iter().map(|location| (location.id, location.len)).collect())
+        let (locations, _) = lookup::seek(self.store, self.published.clone(), ids, &self.heads).await?;
+        Ok(locations.into_iter().map(|location| (location.id, location.len)).collect())
     }
 
     /// Counts the missing chunks below `roots`. The trees below `base` are known to be complete, so only the
@@ -156,28 +156,28 @@ impl<'a> MissingChunkFinder<'a> {
             }
             let level: Vec<ChunkId> = level_nodes.into_iter().collect();
             let (first, rest) = level.split_at(level.len().min(probe::limit(Limit::AttestBatchIds, NODES_WITH_BASE)));
-            let (of_base, of_first) =
+            let (base_level, first_references) =
                 try_join(self.base_level(base_nodes), self.references(first, &mut missing)).await?;
 
-            let mut below = BTreeSet::new();
-            below.extend(of_first.nodes);
-            chunks.extend(of_first.chunks.into_iter().filter(|id| !of_base.chunks.contains(id)));
-            let ids_held = seen.len() + of_base.chunks.len();
-            check(ids_held + below.len() + chunks.len())?;
+            let mut next_level = BTreeSet::new();
+            next_level.extend(first_references.nodes);
+            chunks.extend(first_references.chunks.into_iter().filter(|id| !base_level.chunks.contains(id)));
+            let ids_held = seen.len() + base_level.chunks.len();
+            check(ids_held + next_level.len() + chunks.len())?;
             self.count_if_many(&mut chunks, &mut missing).await?;
-            for some in node_batches::lookups(rest) {
-                for batch in self.locate(some, reach, &mut missing).await? {
+            for lookup_ids in node_batches::lookups(rest) {
+                for batch in self.locate(lookup_ids, reach, &mut missing).await? {
                     self.needs(batch, &mut missing, &mut |_, needs| {
-                        below.extend(needs.nodes);
-                        chunks.extend(needs.chunks.into_iter().filter(|id| !of_base.chunks.contains(id)));
-                        check(ids_held + below.len() + chunks.len())
+                        next_level.extend(needs.nodes);
+                        chunks.extend(needs.chunks.into_iter().filter(|id| !base_level.chunks.contains(id)));
+                        check(ids_held + next_level.len() + chunks.len())
                     })
                     .await?;
                     self.count_if_many(&mut chunks, &mut missing).await?;
                 }
             }
-            level_nodes = below;
-            base_nodes = of_base.nodes;
+            level_nodes = next_level;
+            base_nodes = base_level.nodes;
         }
         self.count(chunks, &mut missing).await?;
         // An unreadable segment may name the chunks that were not found.
@@ -209,8 +209,8 @@ impl<'a> MissingChunkFinder<'a> {
 
     /// The references of a node of the base, if the leader has kept it. The storage may have lost it since.
     pub async fn kept_needs(&self, id: &ChunkId) -> Result<Option<Needs>, Failure> {
-        let kept = self.reads.kept_node(id).await.filter(|encrypted| chunk::id_of(encrypted) == *id);
-        let Some(encrypted) = kept else { return Ok(None) };
+        let cached = self.reads.kept_node(id).await.filter(|encrypted| chunk::id_of(encrypted) == *id);
+        let Some(encrypted) = cached else { return Ok(None) };
         let Some(needs) = self.keepers.iter().find_map(|keeper| node::needs(keeper, &encrypted).ok()) else {
             return Ok(None);
         };
@@ -232,8 +232,8 @@ impl<'a> MissingChunkFinder<'a> {
 
     /// Locates and reads sorted nodes that are only a part of their tree.
     async fn read_nodes(&self, nodes: &[ChunkId], missing: &mut Missing, on_node: OnNode<'_>) -> Result<(), Failure> {
-        for some in node_batches::lookups(nodes) {
-            for batch in self.locate(some, Reach::Difference, missing).await? {
+        for lookup_ids in node_batches::lookups(nodes) {
+            for batch in self.locate(lookup_ids, Reach::Difference, missing).await? {
                 self.needs(batch, missing, on_node).await?;
             }
         }
@@ -250,8 +250,8 @@ impl<'a> MissingChunkFinder<'a> {
 
     /// Adds the chunks without a usable location to `missing`.
     async fn count(&self, chunks: BTreeSet<ChunkId>, missing: &mut Missing) -> Result<(), Failure> {
-        for some in chunks.into_iter().collect::<Vec<_>>().chunks(CHUNKS_AT_ONCE) {
-            self.homes(some, missing).await?;
+        for lookup_ids in chunks.into_iter().collect::<Vec<_>>().chunks(CHUNKS_AT_ONCE) {
+            self.homes(lookup_ids, missing).await?;
         }
         Ok(())
     }
@@ -262,16 +262,16 @@ impl<'a> MissingChunkFinder<'a> {
             return Ok(Vec::new());
         }
         let suspect_keys = self.store.suspect_keys();
-        let (mut found, all_read) = lookup::seek(self.store, self.published.clone(), ids, &self.heads).await?;
+        let (mut locations, all_read) = lookup::seek(self.store, self.published.clone(), ids, &self.heads).await?;
         self.all_read.fetch_and(all_read, Relaxed);
-        let indexed: BTreeSet<ChunkId> = found.iter().map(|home| home.id).collect();
-        found.retain(|home| !suspect_keys.contains(&self.store.pack(home.pack.name)));
-        let usable: BTreeSet<ChunkId> = found.iter().map(|home| home.id).collect();
+        let indexed: BTreeSet<ChunkId> = locations.iter().map(|home| home.id).collect();
+        locations.retain(|home| !suspect_keys.contains(&self.store.pack(home.pack.name)));
+        let usable: BTreeSet<ChunkId> = locations.iter().map(|home| home.id).collect();
         for id in ids.iter().filter(|id| !usable.contains(id)) {
             missing.chunks += 1;
             missing.never_stored |= !indexed.contains(id);
         }
-        Ok(found)
+        Ok(locations)
     }
 
     /// Looks up sorted nodes, and adds those without a usable location to `missing`.
@@ -386,13 +386,15 @@ impl<'a> MissingChunkFinder<'a> {
     fn open(&self, homes: &[Location], start: u32, bytes: Option<&Bytes>) -> Result<Vec<(Location, Read)>, Failure> {
         let open = |home: &Location| {
             let at = (home.offset - start) as usize;
-            let sealed = bytes.and_then(|bytes| bytes.get(at..at + home.len as usize));
-            let Some(sealed) = sealed.filter(|sealed| chunk::id_of(sealed) == home.id) else { return Ok(Read::Other) };
+            let encrypted = bytes.and_then(|bytes| bytes.get(at..at + home.len as usize));
+            let Some(encrypted) = encrypted.filter(|encrypted| chunk::id_of(encrypted) == home.id) else {
+                return Ok(Read::Other);
+            };
             let mut unsupported = None;
             for keeper in &self.keepers {
-                match node::needs(keeper, sealed) {
+                match node::needs(keeper, encrypted) {
                     Ok(needs) => {
-                        self.reads.keep_node(&home.id, sealed);
+                        self.reads.keep_node(&home.id, encrypted);
                         return Ok(Read::Needs(needs));
                     }
                     Err(error) => unsupported = unsupported.or(error.is_ours().then_some(error)),

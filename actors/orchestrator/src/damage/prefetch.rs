@@ -170,14 +170,14 @@ impl Prefetcher {
     }
 
     async fn is_unchanged(&self, store: &DomainStore, name: ObjectName, range: Range<u64>, hash: blake3::Hash) -> bool {
-        let _turn = self.requests.acquire().await;
+        let _permit = self.requests.acquire().await;
         let path = store.segment(name).to_string();
         store.objects.get_range(&path, range).await.is_ok_and(|bytes| blake3::hash(&bytes) == hash)
     }
 
     async fn lengths(&self, store: &DomainStore, keys: Vec<ObjectKey>) -> BTreeMap<ObjectKey, u64> {
         let heads = keys.into_iter().map(|key| async move {
-            let _turn = self.requests.acquire().await;
+            let _permit = self.requests.acquire().await;
             store.objects.head(&key.to_string()).await.ok().map(|len| (key, len))
         });
         join_all(heads).await.into_iter().flatten().collect()

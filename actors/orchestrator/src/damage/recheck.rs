@@ -78,8 +78,8 @@ pub async fn clear_intact(store: &DomainStore, reread: Reread) -> Result<(), Fai
 async fn present_objects(store: &DomainStore, keys: Vec<ObjectKey>) -> Result<Vec<ObjectKey>, Failure> {
     let checks = stream::iter(keys)
         .map(|key| async move { is_present(store, key).await.map(|is_present| is_present.then_some(key)) });
-    let found: Vec<Option<ObjectKey>> = checks.buffer_unordered(CHECKS_IN_FLIGHT).try_collect().await?;
-    Ok(found.into_iter().flatten().collect())
+    let present: Vec<Option<ObjectKey>> = checks.buffer_unordered(CHECKS_IN_FLIGHT).try_collect().await?;
+    Ok(present.into_iter().flatten().collect())
 }
 
 /// Whether a missing object is back: a pack must have an intact table, and any other object must not be empty.

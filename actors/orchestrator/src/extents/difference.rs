@@ -256,23 +256,23 @@ pub async fn compare(
     level.add(roots, 1);
     level.add(base, -1);
     while !level.0.is_empty() {
-        let mut below = Difference::default();
+        let mut next_level = Difference::default();
         for nodes in node_batches::lookups(&level.ids()) {
             let Some(batches) = trees.locate(nodes, Reach::beside(base)).await? else { return Ok(None) };
             for mut batch in batches {
                 let mut add_node = |node: ChunkId, needs: Needs| {
                     let references = level.0.get(&node).copied().unwrap_or(0);
-                    below.add(&needs.nodes, references);
+                    next_level.add(&needs.nodes, references);
                     totals.chunks.add(&needs.chunks, references);
                     totals.nodes.add(&[node], references);
                     if references < 0 && !needs.chunks.is_empty() && replaced.len() < REPLACED_NODES_MAX {
                         replaced.push(ReplacedNode::of(&needs.chunks));
                     }
-                    check(level.0.len() + below.0.len() + totals.waiting())
+                    check(level.0.len() + next_level.0.len() + totals.waiting())
                 };
                 let is_of_base = |node: &ChunkId| level.0.get(node).is_some_and(|references| *references < 0);
-                let of_base: Vec<ChunkId> = batch.homes.keys().copied().filter(is_of_base).collect();
-                for node in of_base {
+                let base_nodes: Vec<ChunkId> = batch.homes.keys().copied().filter(is_of_base).collect();
+                for node in base_nodes {
                     if let Some(needs) = trees.kept_needs(&node).await? {
                         batch.homes.remove(&node);
                         add_node(node, needs)?;
@@ -285,7 +285,7 @@ pub async fn compare(
                 }
             }
         }
-        level = below;
+        level = next_level;
     }
     if !totals.drain(trees).await? {
         return Ok(None);

@@ -110,8 +110,8 @@ impl StoredTrees<'_> {
 #[env::boxed]
 impl Trees for StoredTrees<'_> {
     async fn tree(&self, sequence: u64) -> Result<Option<Tree>, Failure> {
-        let found = self.chain.binary_search_by_key(&sequence, |snapshot| snapshot.original.commit.sequence);
-        let Ok(index) = found else { return Ok(None) };
+        let position = self.chain.binary_search_by_key(&sequence, |snapshot| snapshot.original.commit.sequence);
+        let Ok(index) = position else { return Ok(None) };
         let snapshot = &self.chain[index];
         let Some((mut tree, _)) = self.read(snapshot).await? else { return Ok(None) };
         if let (Some(replacement), Some(size)) = (&snapshot.replacement, snapshot.size) {

@@ -13,7 +13,7 @@ use crate::{context::Context, marker_check::VerifiedStore};
 
 /// The locations that renew their locks, each with whether it is the primary, and with its store.
 fn locked(context: &Context) -> Vec<(Location, bool, Arc<VerifiedStore>)> {
-    let mut found = Vec::new();
+    let mut locations = Vec::new();
     let storages: Vec<_> =
         context.records.set().read().storages().filter(|storage| storage.has_locations()).cloned().collect();
     for storage in storages {
@@ -22,10 +22,10 @@ fn locked(context: &Context) -> Vec<(Location, bool, Arc<VerifiedStore>)> {
         {
             let is_primary = location.slot == storage.primary().slot;
             let store = context.secrets.location_store(&storage.repository, (!is_primary).then_some(location.slot));
-            found.extend(store.ok().map(|store| (location, is_primary, store)));
+            locations.extend(store.ok().map(|store| (location, is_primary, store)));
         }
     }
-    found
+    locations
 }
 
 /// The stores of those locations.
@@ -47,8 +47,8 @@ pub fn add_status(context: &Context, storages: &mut [StorageCopies]) {
             continue;
         };
         let mut all = std::iter::once(&mut storage.primary).chain(&mut storage.copies);
-        if let Some(found) = all.find(|listed| listed.slot == location.slot) {
-            found.state.set_locks(&status);
+        if let Some(listed_location) = all.find(|listed| listed.slot == location.slot) {
+            listed_location.state.set_locks(&status);
         }
     }
 }

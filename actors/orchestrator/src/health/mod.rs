@@ -24,7 +24,7 @@ pub fn update_backlog(context: &Context) {
     let Some(time) = context.log.time() else { return };
     let mut backlog = context.health.backlog.read().clone();
     backlog.update((&context.records.set().read(), &context.log.ledger().read()), time, context.env.clock.monotonic());
-    context.health.backlog.write(|known| *known = backlog);
+    context.health.backlog.write(|shared| *shared = backlog);
 }
 
 /// The limits that the cluster approaches, if this node leads. The caller must hold no lock.

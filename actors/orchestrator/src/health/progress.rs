@@ -89,11 +89,11 @@ pub async fn pass_on(context: &Context) {
     let now = context.env.clock.monotonic();
     let backups = context.health.backups.write(|backups| take_unsent(backups, now, |backup| backup.progress));
     let restores = context.health.restores.write(|restores| take_unsent(restores, now, |restore| *restore));
-    for some in backups.chunks(AT_ONCE) {
-        context.peers.broadcast(ReportProgress { backups: some.to_vec() }).await;
+    for batch in backups.chunks(AT_ONCE) {
+        context.peers.broadcast(ReportProgress { backups: batch.to_vec() }).await;
     }
-    for some in restores.chunks(AT_ONCE) {
-        context.peers.broadcast(ReportRestores { restores: some.to_vec() }).await;
+    for batch in restores.chunks(AT_ONCE) {
+        context.peers.broadcast(ReportRestores { restores: batch.to_vec() }).await;
     }
 }
 

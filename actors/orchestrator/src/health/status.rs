@@ -97,13 +97,13 @@ pub async fn probe_storages(context: &Context) -> Vec<String> {
 
 /// Reads the marker of every storage.
 async fn find_unreachable(context: &Context, timeout: Duration) -> Vec<wire::Unreachable> {
-    let all: Vec<Storage> = context.records.set().read().storages().cloned().collect();
-    let checks = all.into_iter().map(|storage| async move {
+    let all_storages: Vec<Storage> = context.records.set().read().storages().cloned().collect();
+    let checks = all_storages.into_iter().map(|storage| async move {
         let why = reach(context, &storage, timeout).await.err()?;
         Some(wire::Unreachable { storage: storage.name, why })
     });
-    let found = stream::iter(checks).buffered(storages::AT_ONCE).collect::<Vec<_>>().await;
-    found.into_iter().flatten().collect()
+    let results = stream::iter(checks).buffered(storages::AT_ONCE).collect::<Vec<_>>().await;
+    results.into_iter().flatten().collect()
 }
 
 /// Asks the online locations for their free space. The previous reading stays for one that does not answer in time.
@@ -171,52 +171,52 @@ fn unconfirmed_disk(context: &Context) -> Option<HealthIssue> {
 
 /// The health issues that only this node can report.
 fn own_issues(context: &Context, storages: &[wire::StorageHealth], has_cluster_time: bool) -> Vec<HealthIssue> {
-    let mut found = Vec::new();
-    found.extend(context.forgery());
+    let mut all_issues = Vec::new();
+    all_issues.extend(context.forgery());
     for (node, address) in context.peers.copies().iter() {
-        found.push(issues::cloned_orchestrator(&node.name, address));
+        all_issues.push(issues::cloned_orchestrator(&node.name, address));
     }
     if *context.health.clocks_disagree.read() && !has_cluster_time {
-        found.push(issues::clocks_disagree());
+        all_issues.push(issues::clocks_disagree());
     }
-    found.extend(unconfirmed_disk(context));
-    found.extend(super::limit_issues(context));
-    found.extend(context.integrity_issue.read().clone());
+    all_issues.extend(unconfirmed_disk(context));
+    all_issues.extend(super::limit_issues(context));
+    all_issues.extend(context.integrity_issue.read().clone());
 
     // The issues of storages count only from the leader, which may be the one that fails to renew the locks.
     for (_, issue) in storages.iter().flat_map(|storage| &storage.issues) {
         if issue.kind == IssueKind::Lock {
-            found.push(issue.clone());
+            all_issues.push(issue.clone());
         }
     }
     if let Some(key) = context.scrubber.archived(context.env.clock.monotonic()) {
-        found.push(issues::archived(&key.to_string()));
+        all_issues.push(issues::archived(&key.to_string()));
     }
     for store in context.secrets.stores().iter() {
         if let Some((_, issue)) = store.expiry_issue() {
-            found.push(issue);
+            all_issues.push(issue);
         }
     }
 
-    found.extend(delivery_issues(context));
-    found
+    all_issues.extend(delivery_issues(context));
+    all_issues
 }
 
 /// The issues of the targets that this node's alerts or reports have not reached.
 fn delivery_issues(context: &Context) -> Vec<HealthIssue> {
-    let mut found = Vec::new();
+    let mut all_issues = Vec::new();
     let unreached = context.unreached.read().clone();
     for target in unreached.iter().take(UNREACHED_MAX) {
-        found.push(issues::unreached(target));
+        all_issues.push(issues::unreached(target));
     }
-    found.extend(crate::delivery::rejection_issues(context));
+    all_issues.extend(crate::delivery::rejection_issues(context));
 
     let unreported = context.unreported.read().clone();
     let only_unreported = unreported.iter().filter(|target| !unreached.contains(target));
     for target in only_unreported.take(UNREACHED_MAX) {
-        found.push(issues::unreported(target));
+        all_issues.push(issues::unreported(target));
     }
-    found
+    all_issues
 }
 
 /// The number of connected machines, and the bytes received on the open connections of clients.

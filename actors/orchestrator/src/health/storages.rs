@@ -235,8 +235,8 @@ pub fn describe(context: &Context) -> Vec<StorageHealth> {
     let mut access: BTreeMap<RepositoryId, Vec<_>> = BTreeMap::new();
     for location in locations(context) {
         let store = location.store(context).ok();
-        let found = store.as_ref().and_then(|store| access_issues(context, &location, store, now));
-        access.entry(location.repository).or_default().extend(found.unwrap_or_default());
+        let issues = store.as_ref().and_then(|store| access_issues(context, &location, store, now));
+        access.entry(location.repository).or_default().extend(issues.unwrap_or_default());
         let expiry = store.and_then(|store| store.expiry_rule());
         // A copy that was promoted is judged as a primary.
         let is_emptied = location.probe.findings.is_emptied && !location.is_primary;
@@ -280,14 +280,15 @@ pub(super) fn with_redundancy(context: &Context, storages: Vec<StorageHealth>) -
 
     let mut described = Vec::new();
     for health in storages {
-        let own: Vec<&Watched> = watched.iter().filter(|location| location.repository == health.repository).collect();
+        let its_locations: Vec<&Watched> =
+            watched.iter().filter(|location| location.repository == health.repository).collect();
         let is_built_in =
-            own.iter().any(|location| location.is_primary && location.probe.findings.reading.disk.is_some());
+            its_locations.iter().any(|location| location.is_primary && location.probe.findings.reading.disk.is_some());
 
         let copies = records.storage(&health.repository).map(|storage| storage.copies()).unwrap_or_default();
         let mut standbys = Vec::new();
         for copy in copies {
-            if own.iter().any(|location| location.slot == copy.slot && is_ready(location)) {
+            if its_locations.iter().any(|location| location.slot == copy.slot && is_ready(location)) {
                 standbys.push(copy.storage.name);
             }
         }

@@ -90,9 +90,9 @@ impl Heads {
     #[env::boxed]
     pub(super) async fn get(&self, store: &DomainStore, name: ObjectName) -> Result<Option<Opened>, Failure> {
         let key = store.segment(name);
-        let kept = self.kept().segments.get(&(store.repository, key)).cloned();
-        if kept.is_some() {
-            return Ok(kept);
+        let kept_head = self.kept().segments.get(&(store.repository, key)).cloned();
+        if kept_head.is_some() {
+            return Ok(kept_head);
         }
         let cached = self.reads.cached(store.cache_key(key, Part::Head), peek(store, key)).await;
         let opened = match cached {

@@ -38,12 +38,13 @@ pub async fn seek(
         ids.get(first).is_some_and(|id| id.leading() <= segment.last)
     };
     let segments = segments.into_iter().filter(|(_, segment)| may_have(segment));
-    let mut found = stream::iter(segments).map(|(name, _)| seek_in(store, name, ids, heads)).buffered(READS_IN_FLIGHT);
+    let mut lookups =
+        stream::iter(segments).map(|(name, _)| seek_in(store, name, ids, heads)).buffered(READS_IN_FLIGHT);
     let mut locations = Vec::new();
     let mut all_read = true;
-    while let Some((more, is_read)) = found.next().await.transpose()? {
+    while let Some((segment_locations, is_read)) = lookups.next().await.transpose()? {
         all_read &= is_read;
-        locations.extend(more);
+        locations.extend(segment_locations);
     }
     Ok((locations, all_read))
 }
@@ -56,9 +57,10 @@ pub async fn usable_by_all(store: &DomainStore, ids: BTreeSet<ChunkId>) -> Resul
     let mut segments = store.published(Option::is_none);
     segments.retain(|(name, _)| !suspect_keys.contains(&store.segment(*name)));
 
-    let (mut found, _) = seek(store, segments, &ids, &Heads::default()).await?;
-    found.retain(|home| !suspect_keys.contains(&store.pack(home.pack.name)) && !withdrawn.contains(&home.pack.name));
-    Ok(found)
+    let (mut locations, _) = seek(store, segments, &ids, &Heads::default()).await?;
+    locations
+        .retain(|home| !suspect_keys.contains(&store.pack(home.pack.name)) && !withdrawn.contains(&home.pack.name));
+    Ok(locations)
 }
 
 /// Finds the locations of the sorted `ids` in one segment, and returns whether its head and all needed blocks were
@@ -85,19 +87,19 @@ async fn seek_in(
     let mut all_read = true;
     for batch in batches {
         let Some((first, last)) = batch.first().zip(batch.last()) else { continue };
-        let found = spooled_rows::<ChunkRow>(store, name, &segment, *first..last + 1, reads).await?;
-        let Some(found) = found else { return Ok((Vec::new(), false)) };
-        for row in found.iter() {
+        let chunk_rows = spooled_rows::<ChunkRow>(store, name, &segment, *first..last + 1, reads).await?;
+        let Some(chunk_rows) = chunk_rows else { return Ok((Vec::new(), false)) };
+        for row in chunk_rows.iter() {
             if ids.binary_search(&row.id).is_err() {
                 continue;
             }
-            let Some((table, at)) = segment.head.block_at::<PackRow>(row.pack) else { continue };
-            if let Entry::Vacant(entry) = packs.entry(table) {
-                let rows = spooled_rows::<PackRow>(store, name, &segment, table..table + 1, reads).await?;
+            let Some((pack_block, row_number)) = segment.head.block_at::<PackRow>(row.pack) else { continue };
+            if let Entry::Vacant(entry) = packs.entry(pack_block) {
+                let rows = spooled_rows::<PackRow>(store, name, &segment, pack_block..pack_block + 1, reads).await?;
                 all_read &= rows.is_some();
                 entry.insert(rows.unwrap_or_default());
             }
-            if let Some(pack) = packs[&table].get(at) {
+            if let Some(pack) = packs[&pack_block].get(row_number) {
                 locations.push(Location { id: row.id, pack: *pack, offset: row.offset, len: row.len });
             }
         }
@@ -151,15 +153,15 @@ pub async fn peek_newest_packs(store: &DomainStore, name: ObjectName) -> Option<
     let block = segment.blocks::<PackRow>().checked_sub(1)?;
     let range = segment.block_range::<PackRow>(block)?;
     let mut reads = vec![(head, blake3::hash(&bytes))];
-    let sealed = match part_of(&bytes, &range) {
-        Some(sealed) => sealed,
+    let encrypted = match part_of(&bytes, &range) {
+        Some(encrypted) => encrypted,
         None => {
-            let sealed = store.objects.get_range(&path, range.clone()).await.ok()?;
-            reads.push((range, blake3::hash(&sealed)));
-            sealed
+            let encrypted = store.objects.get_range(&path, range.clone()).await.ok()?;
+            reads.push((range, blake3::hash(&encrypted)));
+            encrypted
         }
     };
-    Some(NewestPacks { packs: segment.open_block::<PackRow>(block, &sealed).ok()?, reads })
+    Some(NewestPacks { packs: segment.open_block::<PackRow>(block, &encrypted).ok()?, reads })
 }
 
 /// The subset of these packs that a segment names; None if it is unreadable.
@@ -171,9 +173,9 @@ pub async fn named(
     let Some(segment) = open(store, name).await? else { return Ok(None) };
     let mut named = Vec::new();
     for pack in packs {
-        let found: Option<Vec<PackRow>> = rows(store, name, &segment, segment.head.blocks_of_pack(pack)).await?;
-        let Some(found) = found else { return Ok(None) };
-        if found.iter().any(|row| row.name == *pack) {
+        let pack_rows: Option<Vec<PackRow>> = rows(store, name, &segment, segment.head.blocks_of_pack(pack)).await?;
+        let Some(pack_rows) = pack_rows else { return Ok(None) };
+        if pack_rows.iter().any(|row| row.name == *pack) {
             named.push(*pack);
         }
     }
@@ -225,8 +227,8 @@ fn decrypt<R: Row>(head: &IndexObject, blocks: &Range<usize>, mut bytes: &[u8]) 
     let mut rows = Vec::new();
     for block in blocks.clone() {
         let range = head.block_range::<R>(block)?;
-        let (sealed, rest) = bytes.split_at_checked((range.end - range.start) as usize)?;
-        rows.extend(head.open_block::<R>(block, sealed).ok()?);
+        let (encrypted, rest) = bytes.split_at_checked((range.end - range.start) as usize)?;
+        rows.extend(head.open_block::<R>(block, encrypted).ok()?);
         bytes = rest;
     }
     Some(rows)

@@ -31,21 +31,21 @@ pub async fn merge_without(
 ) -> Result<(), Failure> {
     probe::sometimes("index segments are merged");
     let covers = runs.concat();
-    let begun = stream::iter(runs).map(|run| Cursor::begin(publisher, run)).buffered(READS_IN_FLIGHT);
-    let (mut cursors, lost): (Vec<Cursor>, Vec<Vec<Suspect>>) = begun.try_collect().await?;
+    let opening = stream::iter(runs).map(|run| Cursor::begin(publisher, run)).buffered(READS_IN_FLIGHT);
+    let (mut cursors, lost): (Vec<Cursor>, Vec<Vec<Suspect>>) = opening.try_collect().await?;
     let mut lost = lost.concat();
     let mut writer = RunWriter::new(publisher);
-    let mut rows = 0;
+    let mut rows_merged = 0;
     while lost.is_empty()
-        && let Some(least) =
+        && let Some(smallest) =
             cursors.iter_mut().filter(|cursor| cursor.location.is_some()).min_by_key(|cursor| cursor.location)
     {
-        if let Some(location) = least.location.filter(|location| !packs.contains(&location.pack.name)) {
+        if let Some(location) = smallest.location.filter(|location| !packs.contains(&location.pack.name)) {
             writer.push(location).await?;
         }
-        least.advance(publisher, &mut lost).await?;
-        rows += 1;
-        if rows % ROWS_PER_TURN == 0 {
+        smallest.advance(publisher, &mut lost).await?;
+        rows_merged += 1;
+        if rows_merged % ROWS_PER_TURN == 0 {
             tokio::task::yield_now().await;
         }
     }

@@ -15,15 +15,15 @@ use protocol::{
 
 use super::store::{DomainStore, Location, unanswered, with_retries};
 
-/// Stores a pack under `claim`, with its table encrypted by the index key with the number `key`. Returns the pack and
-/// its rows, which the caller must publish, or None if the storage is full.
+/// Stores a pack under `claim`, with its table encrypted by the index key with the number `key_number`. Returns the
+/// pack and its rows, which the caller must publish, or None if the storage is full.
 pub async fn store_pack(
     store: &DomainStore,
     claim: LeaseId,
     writer: PackWriter,
-    key: u32,
+    key_number: u32,
 ) -> Result<Option<(PackRow, Vec<Location>)>, Failure> {
-    let index = IndexKeys::of(vec![store.index.get("pack", key)?.clone()]);
+    let index = IndexKeys::of(vec![store.index.get("pack", key_number)?.clone()]);
     let index = index.ok_or_else(|| Failure::internal("a pack has no index key"))?;
     let finish = move || {
         let pack = writer.finish(&index);

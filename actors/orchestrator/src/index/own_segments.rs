@@ -46,8 +46,8 @@ enum Own {
 pub async fn publish(
     publisher: &Publisher,
     is_private: bool,
-    own: Vec<(ClientId, ObjectName)>,
-    charged: &mut Charged,
+    own_segments: Vec<(ClientId, ObjectName)>,
+    suspect_quotas: &mut Charged,
     round: &mut Round<'_>,
     heads: &Heads,
 ) -> Result<(), Failure> {
@@ -55,18 +55,19 @@ pub async fn publish(
     let mut rows_total = 0;
     let mut lost = BTreeMap::new();
     let mut pieces_with_losses = Vec::new();
-    let reads = own.into_iter().map(|(client, name)| async move { (client, name, read_ahead(publisher, name).await) });
+    let reads =
+        own_segments.into_iter().map(|(client, name)| async move { (client, name, read_ahead(publisher, name).await) });
     let mut reads = stream::iter(reads).buffered(READS_IN_FLIGHT);
-    while let Some((client, name, early)) = reads.next().await {
+    while let Some((client, name, prefetched)) = reads.next().await {
         round.begin();
         let piece = Piece::Own(client, name);
         let mut newly_lost = BTreeMap::new();
-        let read = read(publisher, &client, name, early, &mut newly_lost).await;
+        let read = read(publisher, &client, name, prefetched, &mut newly_lost).await;
         if let Ok(Own::Bad(suspect)) = read {
             newly_lost.insert(name, suspect);
         }
         let lost_names: Vec<ObjectName> = newly_lost.keys().copied().collect();
-        let is_within_quota = charged.charge(&publisher.original_client(&client), &lost_names);
+        let is_within_quota = suspect_quotas.charge(&publisher.original_client(&client), &lost_names);
         if !is_within_quota {
             let key = publisher.segment(name);
             tracing::error!(
@@ -121,18 +122,18 @@ pub async fn publish(
     publications::publish(publisher, by_scope, heads).await
 }
 
-/// Reads one segment unless it was read `early`, and compares it with its packs' tables. Packs that turn out to be lost
-/// are added to `lost`.
+/// Reads one segment unless it was read `prefetched`, and compares it with its packs' tables. Packs that turn out to be
+/// lost are added to `lost`.
 async fn read(
     store: &DomainStore,
     client: &ClientId,
     name: ObjectName,
-    early: Option<OwnSegment>,
+    prefetched: Option<OwnSegment>,
     lost: &mut BTreeMap<ObjectName, Suspect>,
 ) -> Result<Own, Failure> {
     let key = store.segment(name);
-    let opened = match early {
-        Some(early) => Ok(early),
+    let opened = match prefetched {
+        Some(prefetched) => Ok(prefetched),
         None => match store.read(key).await? {
             Read::Sound(bytes) => {
                 let index = store.index.clone();
@@ -197,7 +198,7 @@ async fn compare(
     store: &DomainStore,
     client: &ClientId,
     rows: Vec<Location>,
-    mut early: Tables,
+    mut prefetched: Tables,
     lost: &mut BTreeMap<ObjectName, Suspect>,
 ) -> Result<Option<Vec<Location>>, Failure> {
     let mut by_pack: BTreeMap<PackRow, Vec<Location>> = BTreeMap::new();
@@ -208,10 +209,10 @@ async fn compare(
     let mut tables = stream::iter(by_pack)
         .map(|(pack, rows)| {
             let is_suspect = suspect_keys.contains(&store.pack(pack.name));
-            let early = early.remove(&pack);
+            let prefetched = prefetched.remove(&pack);
             async move {
                 // Keep a suspect pack's rows: readers still try it, and it may return.
-                let table = match early {
+                let table = match prefetched {
                     _ if is_suspect => Table::Suspect,
                     Some(table) => Table::Rows(table),
                     None => table(store, &pack).await?,
@@ -220,11 +221,11 @@ async fn compare(
             }
         })
         .buffered(READS_IN_FLIGHT);
-    let mut agreed = Vec::new();
-    let mut false_packs = 0;
-    let mut attempts = Attempts::new(&store.env);
+    let mut matching_rows = Vec::new();
+    let mut misdescribed_packs = 0;
+    let mut failure_budget = Attempts::new(&store.env);
     while let Some(read) = tables.next().await {
-        let Some((pack, mut rows, table)) = attempts.take(read)? else { continue };
+        let Some((pack, mut rows, table)) = failure_budget.take(read)? else { continue };
         let key = store.pack(pack.name);
         match table {
             Table::Rows(table) => {
@@ -256,15 +257,15 @@ async fn compare(
                     "a client's index segment describes a pack incorrectly; ignoring its rows"
                 );
                 rows.clear();
-                false_packs += 1;
-                if false_packs > FALSE_PACKS_MAX {
+                misdescribed_packs += 1;
+                if misdescribed_packs > FALSE_PACKS_MAX {
                     return Ok(None);
                 }
             }
         }
-        agreed.extend(rows);
+        matching_rows.extend(rows);
     }
-    attempts.end().map(|()| Some(agreed))
+    failure_budget.end().map(|()| Some(matching_rows))
 }
 
 /// Whether a pack's table, sorted by offset, has this chunk at the row's offset and with its length.

@@ -33,7 +33,7 @@ pub async fn repair(
     publisher: &Publisher,
     scope: Option<ClientId>,
     lost: Vec<(ClientId, LeaseId)>,
-    charged: &mut Charged,
+    suspect_quotas: &mut Charged,
     round: &mut Round<'_>,
 ) -> Result<(), Failure> {
     let prefix = format!("domain/{}/pack", publisher.domain);
@@ -54,10 +54,10 @@ pub async fn repair(
     let mut repairs = Vec::new();
     for (client, lease) in lost {
         match index(publisher, scope, packs.remove(&lease).unwrap_or_default()).await {
-            Ok((more, damaged)) => {
-                rows.extend(more);
+            Ok((pack_rows, damaged)) => {
+                rows.extend(pack_rows);
                 let names: Vec<ObjectName> = damaged.iter().map(|suspect| suspect.key.name).collect();
-                if charged.charge(&publisher.original_client(&client), &names) {
+                if suspect_quotas.charge(&publisher.original_client(&client), &names) {
                     publisher.mark_suspect(&damaged).await?;
                 } else {
                     tracing::error!(%client, %lease, "a client has uploaded too many invalid objects; ignoring them");
@@ -107,11 +107,11 @@ async fn index(
     let mut tables = stream::iter(packs).map(|(key, len)| locations(publisher, key, len)).buffered(TABLES_IN_FLIGHT);
     let mut rows = Vec::new();
     let mut damaged = Vec::new();
-    let mut attempts = Attempts::new(&publisher.env);
+    let mut failure_budget = Attempts::new(&publisher.env);
     let mut published = 0;
     while let Some(read) = tables.next().await {
-        match attempts.take(read)? {
-            Some(Ok(more)) => rows.extend(more),
+        match failure_budget.take(read)? {
+            Some(Ok(pack_rows)) => rows.extend(pack_rows),
             // One more than the client's limit shows that it is exceeded.
             Some(Err(suspect)) if damaged.len() <= limits::SUSPECTS_OWN_MAX => damaged.push(suspect),
             Some(Err(_)) | None => {}
@@ -125,7 +125,7 @@ async fn index(
             break;
         }
     }
-    attempts.end().map(|()| (rows, damaged))
+    failure_budget.end().map(|()| (rows, damaged))
 }
 
 /// Handles an undecodable pack table. A sound pack gives `Invalid`: the reply was wrong, or a newer program wrote it.

@@ -49,9 +49,9 @@ pub async fn share_packs(
         common.into_iter().map(|location| (location.pack.name, location.pack)).collect();
     packs.retain(|name, _| !suspect_keys.contains(&publisher.pack(*name)));
     let packs: Vec<PackRow> = packs.into_values().collect();
-    let mut attempts = Attempts::new(&publisher.env);
-    for some in packs.chunks(PACKS_PER_PUBLICATION) {
-        if !publish(publisher, some, &mut attempts).await? {
+    let mut failure_budget = Attempts::new(&publisher.env);
+    for batch in packs.chunks(PACKS_PER_PUBLICATION) {
+        if !publish(publisher, batch, &mut failure_budget).await? {
             break;
         }
     }
@@ -72,17 +72,17 @@ async fn in_common(
     let shared: BTreeSet<ChunkId> = shared.into_iter().filter(is_sound).map(|location| location.id).collect();
     ids.retain(|id| !shared.contains(id));
     let others = publisher.published(|scope| scope.is_some_and(|scope| scope != client));
-    seek(publisher, others, &ids, heads).await.map(|(found, _)| found)
+    seek(publisher, others, &ids, heads).await.map(|(locations, _)| locations)
 }
 
 /// Publishes these packs' chunks, and returns whether to continue. An unreadable pack stays private until another
 /// member names its chunks.
-async fn publish(publisher: &Publisher, packs: &[PackRow], attempts: &mut Attempts<'_>) -> Result<bool, Failure> {
+async fn publish(publisher: &Publisher, packs: &[PackRow], failure_budget: &mut Attempts<'_>) -> Result<bool, Failure> {
     let mut rows = Vec::new();
     let mut bad = Vec::new();
-    let mut goes_on = true;
+    let mut should_continue = true;
     for pack in packs {
-        let read = match attempts.take(locations(publisher, pack.name).await) {
+        let read = match failure_budget.take(locations(publisher, pack.name).await) {
             Ok(None) => continue,
             Ok(Some(read)) => read,
             Err(failure) => {
@@ -90,7 +90,7 @@ async fn publish(publisher: &Publisher, packs: &[PackRow], attempts: &mut Attemp
                     %failure,
                     "cannot verify a pack with chunks that two members have in common; they are not deduplicated yet"
                 );
-                goes_on = false;
+                should_continue = false;
                 break;
             }
         };
@@ -119,7 +119,7 @@ async fn publish(publisher: &Publisher, packs: &[PackRow], attempts: &mut Attemp
     if !publication.segments.is_empty() {
         publisher.publish(publication).await?;
     }
-    Ok(goes_on)
+    Ok(should_continue)
 }
 
 /// Reads a whole pack, and hashes each chunk. Returns their locations, or the suspect and the reason if the pack is
@@ -137,8 +137,8 @@ pub async fn locations(
         let (rows, tail) = pack::open(&index, &bytes)?;
         let pack = PackRow { name, len: bytes.len() as u32, tail };
         let location = |row: pack::Row| {
-            let sealed = bytes.get(row.offset as usize..row.offset as usize + row.len as usize).unwrap_or_default();
-            if *blake3::hash(sealed).as_bytes() == row.id.0 {
+            let encrypted = bytes.get(row.offset as usize..row.offset as usize + row.len as usize).unwrap_or_default();
+            if *blake3::hash(encrypted).as_bytes() == row.id.0 {
                 Ok(Location { id: row.id, pack, offset: row.offset, len: row.len })
             } else {
                 Err(format!("chunk {} is not at the offset given in the table of contents", row.id))

@@ -283,7 +283,7 @@ impl DomainStore {
             Err(StoreError::NotFound { .. }) => return Ok(None),
             Err(_) => {}
         }
-        let hangs = self.env.clock.monotonic().saturating_sub(began) > HANGS;
+        let has_hung = self.env.clock.monotonic().saturating_sub(began) > HANGS;
         let is_sound = if self.is_damaged(&key) {
             false
         } else if let Some((suspect, reason)) = self.judge(key).await? {
@@ -294,7 +294,7 @@ impl DomainStore {
             true
         };
         // Retry: the error may have been transient, or the damage may lie outside this range.
-        if is_sound || !hangs {
+        if is_sound || !has_hung {
             match self.objects.get_range(&path, range).await {
                 Ok(bytes) => return Ok(Some(bytes)),
                 Err(error) if is_sound => return Err(unanswered(&error)),
@@ -308,9 +308,9 @@ impl DomainStore {
     /// Scrubs an object that is reported as bad.
     #[env::boxed]
     pub async fn scrub(&self, key: ObjectKey) -> Verdict {
-        let mut others = self.others();
-        others.retain(|other| *other != key);
-        self.context.scrubber.scrub(&self.env, &*self.objects, &key, &self.index, &others).await
+        let mut controls = self.others();
+        controls.retain(|other| *other != key);
+        self.context.scrubber.scrub(&self.env, &*self.objects, &key, &self.index, &controls).await
     }
 
     /// The newest segments of each kind, as controls: if all are unreadable too, the fault may be the storage's.
@@ -336,9 +336,9 @@ impl DomainStore {
     /// Marks objects as suspect.
     #[env::boxed]
     pub async fn mark_suspect(&self, objects: &[Suspect]) -> Result<(), Failure> {
-        for some in objects.chunks(limits::SUSPECTS_AT_ONCE) {
+        for batch in objects.chunks(limits::SUSPECTS_AT_ONCE) {
             let command =
-                Command::MarkSuspect { repository: self.repository, domain: self.domain, objects: some.to_vec() };
+                Command::MarkSuspect { repository: self.repository, domain: self.domain, objects: batch.to_vec() };
             match self.log().propose(command).await? {
                 Applied::SuspectMarked(_) => {}
                 other => return Err(unexpected(&other)),
@@ -349,9 +349,9 @@ impl DomainStore {
 
     /// Removes objects from the suspect set, so that backups can reuse them.
     pub async fn clear_suspect(&self, objects: &[ObjectKey]) -> Result<(), Failure> {
-        for some in objects.chunks(limits::SUSPECTS_AT_ONCE) {
+        for batch in objects.chunks(limits::SUSPECTS_AT_ONCE) {
             let command =
-                Command::ClearSuspect { repository: self.repository, domain: self.domain, objects: some.to_vec() };
+                Command::ClearSuspect { repository: self.repository, domain: self.domain, objects: batch.to_vec() };
             match self.log().propose(command).await? {
                 Applied::SuspectCleared => {}
                 other => return Err(unexpected(&other)),

@@ -14,11 +14,11 @@ impl Charged {
     pub fn charge(&mut self, client: &ClientId, objects: &[ObjectName]) -> bool {
         let charged = self.0.entry(*client).or_default();
         let fresh: BTreeSet<ObjectName> = objects.iter().filter(|name| !charged.contains(name)).copied().collect();
-        let fits = charged.len() + fresh.len() <= limits::SUSPECTS_OWN_MAX;
-        if fits {
+        let is_within_quota = charged.len() + fresh.len() <= limits::SUSPECTS_OWN_MAX;
+        if is_within_quota {
             charged.extend(fresh);
         }
-        fits
+        is_within_quota
     }
 }
 

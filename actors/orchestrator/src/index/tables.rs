@@ -54,7 +54,7 @@ pub async fn table(store: &DomainStore, pack: &PackRow) -> Result<Table, Failure
         // If it has no such range, it is shorter than the segment says.
         Err(error @ (StoreError::Refused { .. } | StoreError::Invalid { .. })) => {
             match store.objects.head(&store.pack(pack.name).to_string()).await {
-                Ok(found) if found != len => bytes::Bytes::new(),
+                Ok(stored_len) if stored_len != len => bytes::Bytes::new(),
                 _ => return Err(unanswered(&error)),
             }
         }

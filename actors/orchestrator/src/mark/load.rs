@@ -51,19 +51,19 @@ impl PackListing {
         }
     }
 
-    /// Begins a mark of these packs. `Mark::load` must follow.
+    /// Begins a mark of these packs. `ChunkMark::load_tables` must follow.
     pub async fn into_mark(self) -> Result<Mark, Failure> {
         let Self { env, memory_bytes, scratch, packs, failure } = self;
         failure.map_or(Ok(()), Err)?;
-        let data = run_blocking(&*env.blocking, move || Partitions::new(scratch, packs)).await?;
-        Ok(Mark { env, memory_bytes, data: Shared::new(data) })
+        let partitions = run_blocking(&*env.blocking, move || Partitions::new(scratch, packs)).await?;
+        Ok(Mark { env, memory_bytes, data: Shared::new(partitions) })
     }
 }
 
 impl Mark {
-    /// Adds a table that is known from elsewhere, before `load`.
+    /// Adds a table that is known from elsewhere, before `load_tables`.
     pub async fn add(&self, table: Table) -> Result<(), Failure> {
-        self.run(move |data| data.add(&table).map(drop)).await
+        self.run(move |partitions| partitions.add(&table).map(drop)).await
     }
 
     /// Loads all tables, through the cache of this name if there is one. Returns the bytes of the unreadable packs.
@@ -86,7 +86,7 @@ impl Mark {
         let (blocks, absent) = count(&self.data.read().packs);
         activity.begin("reading the tables of packs", absent);
         for block in 0..blocks {
-            let packs = self.run(move |data| data.packs.absent(&data.scratch, block)).await?;
+            let packs = self.run(move |partitions| partitions.packs.absent(&partitions.scratch, block)).await?;
             let downloads = stream::iter(packs).map(|pack| download_table(source, index, pack));
             let mut downloads = downloads.buffered(TABLES_IN_FLIGHT);
             let mut tables = Vec::new();
@@ -104,18 +104,19 @@ impl Mark {
         }
         drop(cache);
 
-        self.pass((), |data, number, _| data.sort(number)).await?;
-        self.run(|data| {
-            data.packs.rows.flush(&mut data.scratch)?;
-            Ok(data.packs.states.iter().filter(|pack| pack.is_absent).map(|pack| u64::from(pack.len)).sum())
+        self.pass((), |partitions, number, _| partitions.sort(number)).await?;
+        self.run(|partitions| {
+            partitions.packs.rows.flush(&mut partitions.scratch)?;
+            Ok(partitions.packs.states.iter().filter(|pack| pack.is_absent).map(|pack| u64::from(pack.len)).sum())
         })
         .await
     }
 
     /// Adds some of the cached tables. Returns whether there may be more.
     async fn add_cached(&self, cache: Shared<TableCache>, index: IndexKeys) -> Result<bool, Failure> {
-        self.run(move |data| {
-            let keep = |pack, tail: &[u8]| open_table(&index, pack, tail).map_or(Ok(false), |table| data.add(&table));
+        self.run(move |partitions| {
+            let keep =
+                |pack, tail: &[u8]| open_table(&index, pack, tail).map_or(Ok(false), |table| partitions.add(&table));
             cache.write(|cache| cache.retain_some(keep))
         })
         .await
@@ -127,10 +128,10 @@ impl Mark {
         cache: Option<Shared<TableCache>>,
     ) -> Result<(), Failure> {
         let disk = self.env.disk.clone();
-        self.run(move |data| {
+        self.run(move |partitions| {
             let cache = if cache.is_some() && has_spare_space(&*disk) { cache } else { None };
             for (table, tail) in tables {
-                if data.add(&table)?
+                if partitions.add(&table)?
                     && let Some(cache) = &cache
                 {
                     cache.write(|cache| cache.append((table.pack.name, table.pack.len.into()), &tail));

@@ -1,6 +1,7 @@
 //! The mark phase: loads the tables of all packs, and walks snapshots to find the chunks that they need.
 //!
-//! The steps are `PackListing`, `Mark::load` and `Walk`. The other methods of `Mark` then answer questions.
+//! The steps are `MarkListing`, `ChunkMark::load_tables` and `MarkWalk`. The other methods of `ChunkMark` then answer
+//! questions.
 //!
 //! Invariant: it uses no index and no key that opens data. Its result does not depend on how much of it fits into memory.
 
@@ -64,7 +65,7 @@ impl MarkedPack {
     }
 }
 
-/// The chunks that `Mark::select` returns with each pack.
+/// The chunks that `ChunkMark::select_packs` returns with each pack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Selection {
     /// None. This needs no pass over the chunks.
@@ -78,8 +79,8 @@ pub enum Selection {
 impl Mark {
     /// Runs work that computes or waits for the disk on a thread.
     async fn run<T: Send + 'static>(&self, work: impl FnOnce(&mut Partitions) -> T + Send + 'static) -> T {
-        let data = self.data.clone();
-        run_blocking(&*self.env.blocking, move || data.write(work)).await
+        let partitions = self.data.clone();
+        run_blocking(&*self.env.blocking, move || partitions.write(work)).await
     }
 
     /// Calls `step` with the number of each partition. Each is a separate blocking call, so that other work
@@ -91,22 +92,22 @@ impl Mark {
     ) -> Result<S, Failure> {
         let count = self.data.read().count();
         for number in 0..count {
-            state = self.run(move |data| step(data, number, &mut state).map(|()| state)).await?;
+            state = self.run(move |partitions| step(partitions, number, &mut state).map(|()| state)).await?;
         }
         Ok(state)
     }
 
     /// Changes the state of every pack whose table was read.
     pub async fn update_all(&self, change: impl Fn(ObjectName, &mut Pack) + Send + 'static) -> Result<(), Failure> {
-        self.run(move |data| data.packs.update_all(&data.scratch, change)).await
+        self.run(move |partitions| partitions.packs.update_all(&partitions.scratch, change)).await
     }
 
     /// Changes the state of those among these packs that were listed.
     pub async fn update(&self, names: Vec<ObjectName>, change: impl Fn(&mut Pack) + Send + 'static) {
-        self.run(move |data| {
+        self.run(move |partitions| {
             for name in &names {
-                if let Some(number) = data.packs.number(name) {
-                    change(&mut data.packs.states[number]);
+                if let Some(number) = partitions.packs.number(name) {
+                    change(&mut partitions.packs.states[number]);
                 }
             }
         })
@@ -115,37 +116,38 @@ impl Mark {
 
     /// The length with which the storage has listed a pack, even if its table cannot be read.
     pub fn listed_len(&self, name: &ObjectName) -> Option<u64> {
-        let data = self.data.read();
-        data.packs.number(name).map(|number| data.packs.states[number].len.into())
+        let partitions = self.data.read();
+        partitions.packs.number(name).map(|number| partitions.packs.states[number].len.into())
     }
 
     /// The state of a pack whose table was read.
     pub fn state(&self, name: &ObjectName) -> Option<Pack> {
-        let data = self.data.read();
-        data.packs.number(name).map(|number| data.packs.states[number]).filter(|pack| !pack.is_absent)
+        let partitions = self.data.read();
+        partitions.packs.number(name).map(|number| partitions.packs.states[number]).filter(|pack| !pack.is_absent)
     }
 
     /// The pack locations that may hold each of these chunks, with damaged packs last.
     pub async fn homes(&self, ids: Vec<ChunkId>) -> Result<BTreeMap<ChunkId, Vec<Home>>, Failure> {
-        self.run(move |data| ids.into_iter().map(|id| data.homes(&id).map(|homes| (id, homes))).collect()).await
+        self.run(move |partitions| ids.into_iter().map(|id| partitions.homes(&id).map(|homes| (id, homes))).collect())
+            .await
     }
 
     /// Plans a batch of at most `packs_max` packs.
     pub async fn plan(&self, repacking: Repacking, packs_max: usize) -> Result<Plan, Failure> {
-        let tallies = self.run(|data| Tallies::new(&data.packs.states, &data.client_bytes)).await;
-        let count = |data: &mut Partitions, number: usize, tallies: &mut Tallies| {
-            data.chunks(number).map(|chunks| tallies.add(&chunks, &data.packs.states))
+        let tallies = self.run(|partitions| Tallies::new(&partitions.packs.states, &partitions.client_bytes)).await;
+        let count = |partitions: &mut Partitions, number: usize, tallies: &mut Tallies| {
+            partitions.chunks(number).map(|chunks| tallies.add(&chunks, &partitions.packs.states))
         };
         let tallies = self.pass(tallies, count).await?;
-        Ok(self.run(move |data| tallies.plan(&data.packs.states, repacking, packs_max)).await)
+        Ok(self.run(move |partitions| tallies.plan(&partitions.packs.states, repacking, packs_max)).await)
     }
 
     /// The packs with these numbers from a plan, in the order of their names.
     pub async fn select(&self, numbers: Vec<u32>, selection: Selection) -> Result<Vec<MarkedPack>, Failure> {
-        let find = move |data: &mut Partitions| {
+        let find = move |partitions: &mut Partitions| {
             let mut packs = BTreeMap::new();
             for number in numbers {
-                if let Some((row, state)) = data.packs.get(&data.scratch, number as usize)? {
+                if let Some((row, state)) = partitions.packs.get(&partitions.scratch, number as usize)? {
                     packs.insert(number, MarkedPack { row, state, offsets: Vec::new(), has_nodes: false });
                 }
             }
@@ -153,7 +155,9 @@ impl Mark {
         };
         let mut packs = self.run(find).await?;
         if selection != Selection::Nothing && !packs.is_empty() {
-            packs = self.pass(packs, move |data, number, packs| select_in(data, number, selection, packs)).await?;
+            packs = self
+                .pass(packs, move |partitions, number, packs| select_in(partitions, number, selection, packs))
+                .await?;
             for pack in packs.values_mut() {
                 pack.offsets.sort_unstable();
             }
@@ -179,13 +183,13 @@ impl Mark {
 
 /// Adds the selected chunks of one partition to their packs.
 fn select_in(
-    data: &Partitions,
+    partitions: &Partitions,
     number: usize,
     selection: Selection,
     packs: &mut BTreeMap<u32, MarkedPack>,
 ) -> Result<(), Failure> {
     // Few rows belong to these packs, and a bitmap rejects the others much faster than the map.
-    let mut bitmap = vec![0_u8; data.packs.states.len().div_ceil(8)];
+    let mut bitmap = vec![0_u8; partitions.packs.states.len().div_ceil(8)];
     for pack in packs.keys() {
         bitmap[*pack as usize / 8] |= 1 << (pack % 8);
     }
@@ -196,9 +200,9 @@ fn select_in(
             pack.has_nodes |= row.is_node();
         }
     };
-    for copies in data.chunks(number)?.needed().filter(|copies| copies.iter().any(is_selected)) {
+    for copies in partitions.chunks(number)?.needed().filter(|copies| copies.iter().any(is_selected)) {
         if selection == Selection::Useful {
-            control::prune::each_useful(copies, &data.packs.states, |row, _| add(row));
+            control::prune::each_useful(copies, &partitions.packs.states, |row, _| add(row));
         } else {
             for row in copies {
                 add(row);

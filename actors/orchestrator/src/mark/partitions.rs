@@ -106,7 +106,7 @@ impl Partitions {
         Ok(Chunks::new(rows))
     }
 
-    /// Prepares a partition for lookups, after the last `add`.
+    /// Prepares a partition for lookups, after the last `add_table`.
     pub fn sort(&mut self, number: usize) -> Result<(), Failure> {
         self.partitions[number].rows.flush(&mut self.scratch)?;
         let chunks = self.chunks(number)?;
@@ -144,7 +144,7 @@ impl Partitions {
     }
 
     /// Records the queued references of a partition in its rows, and adds each chunk to the result of its node.
-    pub fn join(&mut self, number: usize, found: &mut [Found]) -> Result<(), Failure> {
+    pub fn join(&mut self, number: usize, node_results: &mut [Found]) -> Result<(), Failure> {
         if self.partitions[number].references.count() == 0 {
             return Ok(());
         }
@@ -153,7 +153,7 @@ impl Partitions {
         references.flush(&mut self.scratch)?;
         references.for_each(&self.scratch, |Reference { prefix, node, need }| {
             let len = chunks.mark(prefix, need, &mut self.client_bytes);
-            found[node as usize].add(Found {
+            node_results[node as usize].add(Found {
                 bytes: len.unwrap_or(0),
                 is_broken: false,
                 is_missing_data: len.is_none(),

@@ -25,7 +25,7 @@ pub fn has_spare_space(disk: &dyn Disk) -> bool {
     disk.space().map_or(true, |space| space.free > RESERVE_BYTES)
 }
 
-/// At most `Scratch::block_bytes` bytes.
+/// At most `ScratchSpace::block_bytes` bytes.
 pub enum Block {
     Memory(Box<[u8]>),
     Disk { offset: u64, len: usize, hash: blake3::Hash },

@@ -84,7 +84,7 @@ impl<T: Record> Spool<T> {
         Ok(())
     }
 
-    /// The records at these positions, as far as they exist. See `Scratch::read_unverified`.
+    /// The records at these positions, as far as they exist. See `ScratchSpace::read_unverified`.
     pub fn get_unverified(&self, scratch: &Scratch, positions: Range<usize>) -> Result<Vec<T>, Failure> {
         let per_block = scratch.block_bytes() / T::LEN;
         let mut position = positions.start;

@@ -74,33 +74,33 @@ struct Graph {
 impl Graph {
     /// Adds each node's descendants to its own result, and returns the results of the snapshots. Ids are hashes, so the
     /// graph has no cycle.
-    fn sum_up(mut self, found: &mut [Found]) -> Vec<Found> {
+    fn sum_up(mut self, node_results: &mut [Found]) -> Vec<Found> {
         if self.is_truncated {
             // Some edges were dropped, so damage in any node must count for all of them.
             let mut worst = Found::default();
-            for node in found.iter() {
+            for node in node_results.iter() {
                 worst.add(Found { bytes: 0, ..*node });
             }
-            for node in found.iter_mut() {
+            for node in node_results.iter_mut() {
                 node.add(worst);
             }
         }
 
         self.edges.sort_unstable();
         let edges = &self.edges;
-        let mut is_entered = vec![false; found.len()];
+        let mut is_entered = vec![false; node_results.len()];
         let children = |node: u32| {
             let later = &edges[edges.partition_point(|(parent, _)| *parent < node)..];
             later.iter().take_while(move |(parent, _)| *parent == node).map(|(_, child)| *child)
         };
 
         // A depth-first walk, which sums up each node after its children.
-        let mut stack: Vec<(u32, bool)> = (0..found.len() as u32).map(|node| (node, false)).collect();
+        let mut stack: Vec<(u32, bool)> = (0..node_results.len() as u32).map(|node| (node, false)).collect();
         while let Some((node, are_children_done)) = stack.pop() {
             if are_children_done {
                 for child in children(node) {
-                    let below = found[child as usize];
-                    found[node as usize].add(below);
+                    let below = node_results[child as usize];
+                    node_results[node as usize].add(below);
                 }
             } else if !std::mem::replace(&mut is_entered[node as usize], true) {
                 stack.push((node, true));
@@ -111,7 +111,7 @@ impl Graph {
         let sum = |nodes: &[u32]| {
             let mut sum = Found::default();
             for node in nodes {
-                sum.add(found[*node as usize]);
+                sum.add(node_results[*node as usize]);
             }
             sum
         };
@@ -218,7 +218,8 @@ impl<'a> Walk<'a> {
         Ok(self.found[first..].iter().all(|node| !node.is_broken))
     }
 
-    /// Reads some unread nodes, and queues their references. The client's results begin at `first` in `self.found`.
+    /// Reads some unread nodes, and queues their references. The client's results begin at `first` in
+    /// `self.node_results`.
     async fn read_some(
         &mut self,
         reader: &mut NodeReader<'_>,
@@ -241,21 +242,21 @@ impl<'a> Walk<'a> {
             fits
         });
 
-        let found = &mut self.found;
+        let node_results = &mut self.found;
         let mut references = Vec::new();
         let mut add_node = |id: &ChunkId, encrypted: &[u8]| {
             // A node that no keeper key opens stays broken.
             let needs = keepers.iter().find_map(|keeper| node::needs(keeper, encrypted).ok());
             let Some((needs, number)) = needs.zip(nodes.numbers.get(id).copied()) else { return Ok(()) };
             let node = first as u32 + number;
-            found[node as usize] = Found::default();
+            node_results[node as usize] = Found::default();
             references.push(Reference { prefix: prefix(id), node, need: Need { is_node: true, ..need } });
             references.extend(needs.chunks.iter().map(|chunk| Reference { prefix: prefix(chunk), node, need }));
             needs.nodes.into_iter().try_for_each(|child| nodes.link(number, child))
         };
         reader.read(wanted, &mut add_node).await?;
 
-        let is_join_due = self.mark.run(move |data| data.queue(&references)).await?;
+        let is_join_due = self.mark.run(move |partitions| partitions.queue(&references)).await?;
         if is_join_due {
             self.join().await?;
         }
@@ -264,8 +265,11 @@ impl<'a> Walk<'a> {
 
     /// Records all queued references in the mark.
     async fn join(&mut self) -> Result<(), Failure> {
-        let found = std::mem::take(&mut self.found);
-        self.found = self.mark.pass(found, |data, number, found| data.join(number, found)).await?;
+        let node_results = std::mem::take(&mut self.found);
+        self.found = self
+            .mark
+            .pass(node_results, |partitions, number, node_results| partitions.join(number, node_results))
+            .await?;
         Ok(())
     }
 
@@ -273,13 +277,13 @@ impl<'a> Walk<'a> {
     async fn settle(&mut self) -> Result<(), Failure> {
         self.join().await?;
         let waiting = std::mem::take(&mut self.waiting);
-        let mut found = std::mem::take(&mut self.found);
+        let mut node_results = std::mem::take(&mut self.found);
         let results = self.mark.run(move |_| {
             let mut results = Vec::new();
             let mut first = 0;
             for graph in waiting {
                 let end = first + graph.nodes;
-                results.push(graph.sum_up(&mut found[first..end]));
+                results.push(graph.sum_up(&mut node_results[first..end]));
                 first = end;
             }
             results

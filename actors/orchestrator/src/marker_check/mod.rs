@@ -66,8 +66,8 @@ impl Marker {
         match self {
             Self::Ours => None,
             Self::Missing => Some(OUT_OF_ORDER.into()),
-            Self::Foreign(found) => Some(format!(
-                "its marker names another repository, {found}, so it is not used. Check that the right disk is \
+            Self::Foreign(repository) => Some(format!(
+                "its marker names another repository, {repository}, so it is not used. Check that the right disk is \
                  mounted, and that the endpoint leads to the right bucket. Backups resume when this cluster's \
                  repository is back"
             )),
@@ -125,14 +125,14 @@ impl VerifiedStore {
 
     /// Reads the marker.
     pub async fn marker(&self) -> Result<Marker, StoreError> {
-        let found = match self.read_marker().await? {
+        let reading = match self.read_marker().await? {
             // The marker has no checksum, so one damaged transfer could name another repository.
             Marker::Foreign(_) => self.read_marker().await?,
-            found => found,
+            reading => reading,
         };
-        *self.last() = found;
+        *self.last() = reading;
         *self.read_at() = Some(self.clock.monotonic());
-        Ok(found)
+        Ok(reading)
     }
 
     /// The result of the last reading of the marker that had one.
@@ -148,13 +148,13 @@ impl VerifiedStore {
 
     /// Fails if the storage holds another repository, so that a running backup stops uploading to it.
     pub async fn check_uploads(&self) -> Result<(), Failure> {
-        let mut checked = self.ticket_check.lock().await;
+        let mut checked_at = self.ticket_check.lock().await;
         // Any reading counts, such as the one with which the backup began.
-        let newest = (*checked).max(*self.read_at());
+        let newest = (*checked_at).max(*self.read_at());
         if newest.is_none_or(|at| self.clock.monotonic() >= at + TICKET_CHECK_INTERVAL) {
             // Without an answer, the last one stands.
             let _ = tokio::time::timeout(TICKET_CHECK_TIMEOUT, self.marker()).await;
-            *checked = Some(self.clock.monotonic());
+            *checked_at = Some(self.clock.monotonic());
         }
         let last = *self.last();
         if matches!(last, Marker::Foreign(_)) { self.require(last) } else { Ok(()) }
@@ -192,8 +192,8 @@ impl VerifiedStore {
             Err(error) => Err(error),
         };
         match read {
-            Ok(Some(found)) if found == self.repository => Ok(Marker::Ours),
-            Ok(Some(found)) => Ok(Marker::Foreign(found)),
+            Ok(Some(repository)) if repository == self.repository => Ok(Marker::Ours),
+            Ok(Some(repository)) => Ok(Marker::Foreign(repository)),
             // An unreadable marker stops no backup, but neither does it end the refusal of another repository.
             Ok(None) => Ok(match *self.last() {
                 Marker::Missing => Marker::Ours,
@@ -212,14 +212,14 @@ impl VerifiedStore {
 
     /// Runs a request. After `NotFound`, it checks the marker and asks once more, because the disk may have been
     /// unmounted during the first attempt.
-    async fn sure<T, A>(&self, ask: impl Fn() -> A) -> Result<T, StoreError>
+    async fn sure<T, A>(&self, request: impl Fn() -> A) -> Result<T, StoreError>
     where
         A: Future<Output = Result<T, StoreError>>,
     {
-        match ask().await {
+        match request().await {
             Err(StoreError::NotFound { .. }) => {
                 self.marked().await?;
-                ask().await
+                request().await
             }
             answer => answer,
         }
@@ -234,7 +234,7 @@ impl VerifiedStore {
         match put().await {
             // Verify the storage's claim that the object exists.
             Err(StoreError::Exists { what }) => match self.store.head(path).await {
-                Ok(found) if found == len => return Err(StoreError::Exists { what }),
+                Ok(stored_len) if stored_len == len => return Err(StoreError::Exists { what }),
                 Ok(_) | Err(StoreError::NotFound { .. }) => {
                     let reason = "it says that it has it, and does not show it, or not whole";
                     return Err(StoreError::unclear(what, reason));
@@ -244,9 +244,9 @@ impl VerifiedStore {
             written => written?,
         }
         match self.store.head(path).await {
-            Ok(found) if found != len => {
+            Ok(stored_len) if stored_len != len => {
                 let reason =
-                    format!("it stored only {found} of {len} bytes: check its disk and any limit on object size");
+                    format!("it stored only {stored_len} of {len} bytes: check its disk and any limit on object size");
                 return Err(StoreError::unclear(path, reason));
             }
             // Some storages take a moment to show a new object.

@@ -66,12 +66,12 @@ pub fn abandonable(context: &Context, store: &DomainStore, options: PruneOptions
     ledger.abandonable((&store.repository, &store.domain), now, |client| options.now || records.client_revoked(client))
 }
 
-/// Lists snapshots for a message, at most `NAMED_MAX` by name.
+/// Lists snapshots for a message, at most `NAMED_SNAPSHOTS_MAX` by name.
 pub fn named(snapshots: &[NamedSnapshot]) -> String {
-    let some = snapshots.iter().take(NAMED_MAX).map(|(client, id)| format!("{} of {client:?}", id.short()));
+    let listed = snapshots.iter().take(NAMED_MAX).map(|(client, id)| format!("{} of {client:?}", id.short()));
     let more = snapshots.len().saturating_sub(NAMED_MAX);
     let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-    format!("snapshot {}{more}", some.collect::<Vec<_>>().join(", "))
+    format!("snapshot {}{more}", listed.collect::<Vec<_>>().join(", "))
 }
 
 /// Marks everything that the unpurged snapshots need. A `preview` leaves out what a run with those options would purge
@@ -136,25 +136,25 @@ async fn take_from(
 
     let mut broken = Vec::new();
     let mut missing_data = Vec::new();
-    for (member, found) in input.members.iter().zip(results) {
-        for (root, found) in member.roots.iter().zip(found) {
+    for (member, member_results) in input.members.iter().zip(results) {
+        for (root, result) in member.roots.iter().zip(member_results) {
             // After a rebuild, a snapshot that was purged can count as merely forgotten.
-            if found.is_broken && !root.was_purged {
+            if result.is_broken && !root.was_purged {
                 broken.push((member.name.clone(), root.id));
             }
             // A copy may still have the pack that this snapshot needs.
-            if (found.is_broken || found.is_missing_data) && !root.was_purged {
+            if (result.is_broken || result.is_missing_data) && !root.was_purged {
                 vanished.clear();
             }
             if root.is_forgotten {
                 usage.snapshots_forgotten += 1;
                 continue;
             }
-            if found.is_missing_data {
+            if result.is_missing_data {
                 missing_data.push((member.name.clone(), root.id));
             }
             usage.snapshots += 1;
-            usage.referenced = usage.referenced.saturating_add(found.bytes);
+            usage.referenced = usage.referenced.saturating_add(result.bytes);
         }
     }
     usage.blocked = (!broken.is_empty()).then(|| {
@@ -351,7 +351,7 @@ impl Census {
         let clients: Vec<_> =
             clients.map(|((client, through), (own, shared))| (client, ClientUsage { own, shared, through })).collect();
         let mut parts: Vec<_> =
-            clients.chunks(limits::MARKS_AT_ONCE).map(|some| Measurement::Clients(some.to_vec())).collect();
+            clients.chunks(limits::MARKS_AT_ONCE).map(|batch| Measurement::Clients(batch.to_vec())).collect();
         parts.push(Measurement::Domain { request, result: Ok(Box::new(plan.usage.clone())) });
         for measurement in parts {
             let command = Command::RecordUsage { repository: store.repository, domain: store.domain, measurement };

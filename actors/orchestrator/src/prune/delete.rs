@@ -50,8 +50,8 @@ impl Run<'_> {
         census.check_complete()?;
         let retired = self.reuse(|reuse| reuse.pruning().retired().clone());
         let unneeded = self.unneeded(&census.mark, &retired).await?;
-        let may_go = |name: &ObjectName| unneeded.contains_key(name) || census.vanished.contains(name);
-        let still_needed: Vec<_> = retired.iter().filter(|name| !may_go(name)).copied().collect();
+        let is_deletable = |name: &ObjectName| unneeded.contains_key(name) || census.vanished.contains(name);
+        let still_needed: Vec<_> = retired.iter().filter(|name| !is_deletable(name)).copied().collect();
         self.spare(&still_needed).await?;
 
         self.write_records(&strays, true).await?;
@@ -77,7 +77,7 @@ impl Run<'_> {
         self.activity.begin("deleting", segments.len() + packs.len());
         let mut ending = Ending { is_recorded: true, more: more && !packs.is_empty(), ..Ending::default() };
         // A copy may still have a vanished pack, which is no longer suspect. The record makes its sweep delete the pack.
-        let condemned_packs: Vec<ObjectName> = retired.iter().copied().filter(may_go).collect();
+        let condemned_packs: Vec<ObjectName> = retired.iter().copied().filter(is_deletable).collect();
         let condemned_segments: Vec<ObjectName> = segments.iter().map(|(key, _)| key.name).collect();
         if let Err(failure) = self.write_deletion_records(&condemned_segments, &condemned_packs).await {
             return self.finish(Ending { more: false, problem: Some(failure.message), ..ending }).await;
@@ -170,17 +170,17 @@ impl Run<'_> {
         let store = &self.store;
         let ids = needed.keys().copied().collect::<Vec<_>>();
         let segments = store.published(|scope| scope.is_none());
-        let (found, _) = seek(store, segments, &ids, &Heads::default()).await?;
+        let (locations, _) = seek(store, segments, &ids, &Heads::default()).await?;
 
         let withdrawn = self.reuse(|reuse| reuse.pruning().withdrawn());
         let suspect_keys = store.suspect_keys();
-        let mut names: BTreeSet<ObjectName> = found.iter().map(|location| location.pack.name).collect();
+        let mut names: BTreeSet<ObjectName> = locations.iter().map(|location| location.pack.name).collect();
         names.retain(|name| !withdrawn.contains(name) && !suspect_keys.contains(&store.pack(*name)));
         let mut packs = mark.select_named(names.into_iter().collect(), Selection::Nothing).await?;
         self.retain_confirmed(&mut packs).await?;
 
         let mut homes: BTreeMap<ChunkId, Vec<Home>> = ids.into_iter().map(|id| (id, Vec::new())).collect();
-        for location in found {
+        for location in locations {
             let name = location.pack.name;
             let Some((pack, (source_key, _))) = packs.get(&name).zip(needed.get(&location.id)) else { continue };
             // A recovery kit from before a key rotation opens only the older index keys.
@@ -193,9 +193,9 @@ impl Run<'_> {
 
         let unread = mark::read_chunks(store, homes.clone(), &mut |_, _| Ok(())).await?;
         // Unless a bad copy becomes suspect, backups reuse it, and every later run retires and spares the same source.
-        let bad: BTreeSet<ObjectName> =
+        let bad_packs: BTreeSet<ObjectName> =
             unread.iter().filter_map(|id| homes.get(id)).flatten().map(|home| home.pack.name).collect();
-        for name in bad {
+        for name in bad_packs {
             if let Some((suspect, reason)) = store.judge(store.pack(name)).await? {
                 tracing::warn!(key = %suspect.key, reason, "a copy of needed data is damaged; marking it as suspect");
                 store.mark_suspect(&[suspect]).await?;

@@ -91,25 +91,25 @@ impl Run<'_> {
         // The results must arrive in order, because a source may rely on chunks in an earlier pack.
         let mut stored = filled.map_ok(|pack| self.store_pack(pack).boxed()).try_buffered(in_flight).boxed();
 
-        let mut copies = Copies::default();
+        let mut totals = Copies::default();
         while let Some(stored) = stored.try_next().await? {
             let Some(Copies { rows, sources, bytes, .. }) = stored else {
                 tracing::warn!("the storage is full, so this run repacks nothing more");
-                copies.is_full = true;
+                totals.is_full = true;
                 break;
             };
-            copies.rows.extend(rows);
-            copies.sources.extend(sources);
-            copies.bytes += bytes;
-            if copies.rows.len() >= limits::SEGMENT_ROWS_MAX {
-                self.publish_copies(&mut copies).await?;
+            totals.rows.extend(rows);
+            totals.sources.extend(sources);
+            totals.bytes += bytes;
+            if totals.rows.len() >= limits::SEGMENT_ROWS_MAX {
+                self.publish_copies(&mut totals).await?;
             }
         }
 
         // This cancels the remaining uploads to a full storage.
         drop(stored);
-        self.publish_copies(&mut copies).await?;
-        Ok(copies)
+        self.publish_copies(&mut totals).await?;
+        Ok(totals)
     }
 
     async fn may_pay_for_downloads(&self) -> bool {
@@ -131,8 +131,8 @@ impl Run<'_> {
             let name = source.row.name;
             if let Some(chunks) = self.read_needed(source, unread.gap).await? {
                 let new = chunks.iter().filter(|(id, _)| unread.copied.insert(*id));
-                for (id, sealed) in new {
-                    filled.writer.push(*id, sealed);
+                for (id, encrypted) in new {
+                    filled.writer.push(*id, encrypted);
                 }
                 filled.sources.push(name);
             }
@@ -189,8 +189,8 @@ impl Run<'_> {
             wanted.entry(id).or_default().push(Home { pack, offset, len });
         }
         let mut chunks = Vec::new();
-        let unread = mark::read_chunks_across(gap, store, wanted, &mut |id, sealed| {
-            chunks.push((*id, Bytes::copy_from_slice(sealed)));
+        let unread = mark::read_chunks_across(gap, store, wanted, &mut |id, encrypted| {
+            chunks.push((*id, Bytes::copy_from_slice(encrypted)));
             Ok(())
         })
         .await?;
@@ -207,8 +207,8 @@ impl Run<'_> {
         Ok(stored.map(|(pack, rows)| Copies { rows, sources, bytes: pack.len.into(), is_full: false }))
     }
 
-    async fn publish_copies(&self, copies: &mut Copies) -> Result<(), Failure> {
-        self.publish_for_all(std::mem::take(&mut copies.rows)).await
+    async fn publish_copies(&self, totals: &mut Copies) -> Result<(), Failure> {
+        self.publish_for_all(std::mem::take(&mut totals.rows)).await
     }
 
     /// Publishes rows for the whole domain, unless another run has begun.
@@ -251,8 +251,8 @@ fn group_of(source: &MarkedPack) -> (u32, bool) {
 fn needed_chunks(index: &IndexKeys, source: &MarkedPack, bytes: &Bytes) -> Option<ReadChunks> {
     let (rows, _) = pack::open(index, bytes).ok().filter(|(_, tail)| *tail == source.row.tail)?;
     let checked = |row: pack::Row| {
-        let sealed = bytes.slice(row.offset as usize..row.offset as usize + row.len as usize);
-        (chunk::id_of(&sealed) == row.id).then_some((row.id, sealed))
+        let encrypted = bytes.slice(row.offset as usize..row.offset as usize + row.len as usize);
+        (chunk::id_of(&encrypted) == row.id).then_some((row.id, encrypted))
     };
     rows.into_iter().filter(|row| source.has(row.offset)).map(checked).collect()
 }

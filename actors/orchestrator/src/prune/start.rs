@@ -61,8 +61,8 @@ impl Run<'_> {
 
         let dead = census.mark.select(plan.dead, Selection::Nothing).await?;
         let sources = census.mark.select(plan.sources, Selection::Useful).await?;
-        let room = store.prune_batch_max().saturating_sub(dead.len() + sources.len());
-        let vanished: Vec<ObjectName> = census.vanished.iter().copied().take(room).collect();
+        let free_slots = store.prune_batch_max().saturating_sub(dead.len() + sources.len());
+        let vanished: Vec<ObjectName> = census.vanished.iter().copied().take(free_slots).collect();
         drop(census);
         let Copies { sources, bytes: copied, is_full, .. } = self.repack(sources).await?;
         let packs: Vec<ObjectName> = dead.iter().map(|pack| pack.row.name).chain(sources).chain(vanished).collect();

@@ -163,7 +163,7 @@ impl ReadCache {
         let (serial, cell) = self.entries().find_or_insert(key, self.env.clock.monotonic());
         let load_and_count = move || async move {
             let loads = self.loads(key.repository);
-            let _turn = loads.acquire().await;
+            let _permit = loads.acquire().await;
             let Some(Loaded { value, bytes }) = load.await else {
                 self.entries().remove(serial);
                 return None;
@@ -204,7 +204,7 @@ impl ReadCache {
         let fetch_in_turn = |range| {
             let response = fetch(range);
             async move {
-                let _turn = loads.acquire().await;
+                let _permit = loads.acquire().await;
                 response.await.ok_or(())
             }
         };

@@ -43,25 +43,25 @@ impl Exchange {
 
     async fn reconcile(&self, session: &mut Session) -> Result<(), Failure> {
         loop {
-            let asked = session.ask(self.records.set().read().by_hash());
-            let Some(probes) = asked else { return Ok(()) };
+            let next_probes = session.ask(self.records.set().read().by_hash());
+            let Some(probes) = next_probes else { return Ok(()) };
             let parts = self.peers.call(self.peer, wire::Reconcile { probes }, TIMEOUT).await?;
-            let found = session.take(self.records.set().read().by_hash(), parts)?;
-            self.fetch(found.missing).await?;
-            self.push(found.surplus).await?;
+            let difference = session.take(self.records.set().read().by_hash(), parts)?;
+            self.fetch(difference.missing).await?;
+            self.push(difference.surplus).await?;
         }
     }
 
     async fn fetch(&self, missing: Vec<Hash>) -> Result<(), Failure> {
         let mut rest = missing.as_slice();
         while !rest.is_empty() {
-            let asked = &rest[..rest.len().min(limits::RECORDS_PER_FRAME_MAX)];
-            let call = wire::Fetch { hashes: asked.to_vec() };
-            let mut given = self.peers.call(self.peer, call, RECORDS_TIMEOUT).await?;
-            rest = &rest[served(asked, given.last().map(SignedRecord::hash))..];
+            let requested = &rest[..rest.len().min(limits::RECORDS_PER_FRAME_MAX)];
+            let call = wire::Fetch { hashes: requested.to_vec() };
+            let mut received = self.peers.call(self.peer, call, RECORDS_TIMEOUT).await?;
+            rest = &rest[served(requested, received.last().map(SignedRecord::hash))..];
             // Ignore records that were not requested.
-            given.retain(|signed| asked.contains(&signed.hash()));
-            self.records.take(given).await?;
+            received.retain(|signed| requested.contains(&signed.hash()));
+            self.records.take(received).await?;
         }
         Ok(())
     }

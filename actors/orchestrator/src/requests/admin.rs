@@ -21,31 +21,36 @@ use crate::{
 
 /// Stores an admin's records, pushes them to the other orchestrators, and queues them for the audit trail. If they
 /// include a keyset, it fails with `Retry` unless a majority has stored them.
-pub async fn submit(context: &Context, naming: &tokio::sync::Mutex<()>, call: wire::Submit) -> Result<(), Failure> {
+pub async fn submit(
+    context: &Context,
+    naming_lock: &tokio::sync::Mutex<()>,
+    call: wire::Submit,
+) -> Result<(), Failure> {
     let records = context.records.open(call.records)?;
     let is_audited = |record: &&Record| {
         !matches!(record.payload(), Payload::Address(_) | Payload::MemberSecrets(_) | Payload::Policy(_))
     };
-    let acts = records.iter().filter(is_audited).map(|record| record.signed().clone()).collect();
+    let to_audit = records.iter().filter(is_audited).map(|record| record.signed().clone()).collect();
     check_authors(context, &records)?;
     let push = wire::Push { records: records.iter().map(|record| record.signed().clone()).collect() };
     let has_keyset = records.iter().any(|record| matches!(record.payload(), Payload::Keyset(_)));
-    let naming_guard = naming.lock().await;
+    let naming_guard = naming_lock.lock().await;
     check_names(context, &records)?;
     super::copies::check_records(context, &records).await?;
     context.records.insert(records).await?;
     drop(naming_guard);
-    context.acts.note(acts);
+    context.acts.note(to_audit);
     // The next request may go to any orchestrator, so push to all reachable ones first. The others pull later.
     let (response, ()) =
         tokio::join!(context.peers.broadcast(push), context.acts.try_flush(&context.log, context.records.set()));
     // The count includes this orchestrator.
-    let kept = response.len() + 1;
+    let stored_count = response.len() + 1;
     // The next keyset is made from this one, so it must not be lost with one disk.
     let voters = context.log.status().voters.len();
-    if has_keyset && kept <= voters / 2 {
+    if has_keyset && stored_count <= voters / 2 {
         return Err(Failure::retry(format!(
-            "only {kept} of {voters} orchestrators stored the new keyset: try again when the cluster has a quorum"
+            "only {stored_count} of {voters} orchestrators stored the new keyset: try again when the cluster has a \
+             quorum"
         )));
     }
     Ok(())
@@ -161,8 +166,8 @@ pub fn get_records(context: &Context, caller: &Caller<'_>, call: &wire::GetRecor
         Some((subject, _)) => record.subject() > subject,
         None => true,
     };
-    let page = |found: &mut dyn Iterator<Item = &Record>| {
-        let visible = found.filter(is_after_cursor).filter(|record| may_see(&caller.standing, &record.subject()));
+    let page = |candidates: &mut dyn Iterator<Item = &Record>| {
+        let visible = candidates.filter(is_after_cursor).filter(|record| may_see(&caller.standing, &record.subject()));
         wire::Page::of(visible.map(|record| record.signed().clone()))
     };
 

@@ -42,7 +42,7 @@ impl Default for Reading {
 /// Reads a commit object, and commits its snapshot to the ledger.
 pub async fn commit(
     context: &Context,
-    reading: &Reading,
+    read_limits: &Reading,
     caller: &Caller<'_>,
     call: wire::Commit,
 ) -> Result<SnapshotId, Failure> {
@@ -66,9 +66,9 @@ pub async fn commit(
     let store = context.secrets.store(&call.repository)?;
     let read = {
         // Read one commit at a time for each client, so that a single client cannot take all permits.
-        let _client_guard = reading.clients.begin(client)?;
+        let _client_guard = read_limits.clients.begin(client)?;
         let shutting_down = |_| Failure::retry("this orchestrator is shutting down");
-        let _permit = reading.permits.acquire().await.map_err(shutting_down)?;
+        let _permit = read_limits.permits.acquire().await.map_err(shutting_down)?;
         let bytes = with_retries(|| store.get(&path, limits::COMMIT_BYTES_MAX)).await?;
         ReadCommit::of(&bytes, &[commit_key])?
     };

@@ -57,7 +57,7 @@ pub async fn watch(
     // Wait for 50 to 100% of the timeout, so that clients notified together do not poll again together.
     let half = caller.incoming.timeout.saturating_sub(MARGIN) / 2;
     let wait = half + context.env.rng.jitter(half);
-    let news = async {
+    let next_change = async {
         loop {
             let newest = common.borrow_and_update().clone();
             let to_send =
@@ -72,7 +72,7 @@ pub async fn watch(
             changed.map_err(|_| Failure::retry("this orchestrator is shutting down"))?;
         }
     };
-    tokio::time::timeout(wait, news).await.ok().transpose()
+    tokio::time::timeout(wait, next_change).await.ok().transpose()
 }
 
 fn of_member(context: &Context, client: &ClientId) -> Result<Vec<SignedRecord>, Failure> {

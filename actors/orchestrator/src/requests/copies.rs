@@ -38,13 +38,13 @@ pub async fn run(context: &Context, call: wire::RunCopy) -> Result<u64, Failure>
 /// Lists a copy's index segments, for one request of each client at a time.
 pub async fn list_segments(
     context: &Context,
-    listing: &Busy,
+    listing_clients: &Busy,
     caller: &Caller<'_>,
     call: &wire::ListCopySegments,
 ) -> Result<wire::Page<ObjectName>, Failure> {
     let client = caller.reads_as()?;
     checked(context, || check_repository(context, &client, &call.repository)).await?;
-    let _turn = listing.begin(client)?;
+    let _busy_guard = listing_clients.begin(client)?;
     let store = context.secrets.location_store(&call.repository, Some(call.slot))?;
     let directory = format!("domain/{}/index", domain_of(context, &client)?);
     let listed = store.list(&directory).await.map_err(|error| unanswered(&error))?;
@@ -76,9 +76,9 @@ fn introduces_locations(context: &Context, records: &[Record]) -> Result<bool, F
         if set.winner(&record.subject()).is_some_and(|winner| winner.version() > record.version()) {
             continue;
         }
-        let known = set.storage(&new.repository);
-        known.map_or(Ok(()), |known| copies::check_change(&ledger, known, new))?;
-        introduces |= new.has_locations() && known.is_none_or(|known| !known.has_locations());
+        let current = set.storage(&new.repository);
+        current.map_or(Ok(()), |current| copies::check_change(&ledger, current, new))?;
+        introduces |= new.has_locations() && current.is_none_or(|current| !current.has_locations());
     }
     Ok(introduces)
 }

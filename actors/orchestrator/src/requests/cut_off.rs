@@ -24,8 +24,8 @@ pub async fn unless_cut_off<T>(
     }
 }
 
-/// Returns a failure if, after `SLOW`, a request for the storage's marker times out too. Otherwise it never returns,
-/// and neither does it on an only orchestrator, since the client has no other to try.
+/// Returns a failure if, after `SLOW_REQUEST`, a request for the storage's marker times out too. Otherwise it never
+/// returns, and neither does it on an only orchestrator, since the client has no other to try.
 async fn silent_storage(context: &Context, repository: RepositoryId) -> Failure {
     context.env.clock.sleep(SLOW).await;
     if !context.peers.others().is_empty()

@@ -55,7 +55,7 @@ pub struct ReportScrubs {
     /// Sends the requests of those checks ahead of time.
     prefetcher: Prefetcher,
     /// Tasks that outlive their callers and end when the gate closes. They must not hold a `ReportScrubs` or
-    /// `Requests`, which would be a reference cycle.
+    /// `RequestHandlers`, which would be a reference cycle.
     tasks: Tasks,
 }
 
@@ -92,10 +92,10 @@ pub async fn check_storage(
 
     let domain_key = (repository, domain);
     let shared = scrubs.checks.history(domain_key, None);
-    let own = scrubs.checks.history(domain_key, Some(client));
+    let own_history = scrubs.checks.history(domain_key, Some(client));
     let task_context = context.clone();
-    let charged = scrubs.charged.clone();
-    let (answer, answered) = oneshot::channel();
+    let suspect_quotas = scrubs.charged.clone();
+    let (answer, result_receiver) = oneshot::channel();
     let requested_at = context.env.clock.monotonic();
     scrubs.tasks.spawn(async move {
         let mut shared_history = shared.lock_owned().await;
@@ -109,17 +109,18 @@ pub async fn check_storage(
         if checked.is_ok() {
             // Checking one client's own segments must not block other clients.
             let original_client = task_context.log.ledger().read().original_client(&client);
-            let charge = |objects: &[ObjectName]| lock(&charged).charge(&original_client, objects);
-            let mut own = own.lock().await;
+            let charge = |objects: &[ObjectName]| lock(&suspect_quotas).charge(&original_client, objects);
+            let mut own_history = own_history.lock().await;
             if answer.is_closed() {
                 return;
             }
-            checked = inventory::check_own(&task_context, domain_key, client, &prefetched, &mut own, &charge).await;
+            checked =
+                inventory::check_own(&task_context, domain_key, client, &prefetched, &mut own_history, &charge).await;
         }
         let _ = answer.send(checked);
     });
 
-    answered.await.map_err(|_| Failure::retry("this orchestrator is shutting down"))??;
+    result_receiver.await.map_err(|_| Failure::retry("this orchestrator is shutting down"))??;
     let view = context.log.ledger().read().current_view(&client, &repository);
     view.map(|view| wire::SuspectSummary::of(&view)).ok_or_else(not_here_yet)
 }
@@ -159,7 +160,7 @@ pub async fn report(
     // Scrub one report at a time for each client, so that a single client cannot take all permits.
     let client_guard = scrubs.clients.begin(client)?;
     let permits = scrubs.permits.clone();
-    let charged = scrubs.charged.clone();
+    let suspect_quotas = scrubs.charged.clone();
     let checks = scrubs.checks.clone();
     let checking_copies = scrubs.checking_copies.clone();
     let scrub = ReportScrub {
@@ -167,11 +168,11 @@ pub async fn report(
         client,
         domain_key,
         permits,
-        charged,
+        charged: suspect_quotas,
         waiting: scrubs.unsettled.clone(),
     };
 
-    let (answer, answered) = oneshot::channel();
+    let (answer, result_receiver) = oneshot::channel();
     scrubs.tasks.spawn(async move {
         let mut findings = scrub.scrub_objects(&call.objects).await;
         drop(client_guard);
@@ -195,7 +196,7 @@ pub async fn report(
             Box::pin(in_copies::request_repairs(&scrub.context, &primary, &client, &intact)).await;
         }
     });
-    answered.await.map_err(|_| Failure::retry("this orchestrator is shutting down"))?
+    result_receiver.await.map_err(|_| Failure::retry("this orchestrator is shutting down"))?
 }
 
 /// The scrub of one client's report.
@@ -244,9 +245,9 @@ impl ReportScrub {
                     tracing::warn!(%key, reason, client = client.short(), "an object is suspect");
                     findings.suspects.push(suspect);
                 }
-                Verdict::Unknown { reason, again } => {
+                Verdict::Unknown { reason, again: retry_after } => {
                     tracing::warn!(%key, reason, "cannot check an object");
-                    findings.unsettled.extend(again.map(|again| (*key, again)));
+                    findings.unsettled.extend(retry_after.map(|retry_after| (*key, retry_after)));
                 }
             }
         }

@@ -87,8 +87,8 @@ pub async fn put_order(context: &Context, caller: &Caller<'_>, call: wire::PutOr
         return Err(Failure::denied("an order must be sent by the person who signed it"));
     }
     check_restore_order(context, &call.order).await?;
-    let person =
-        context.records.set().read().winner(&Subject::Person(caller.incoming.caller)).map(|word| word.signed().clone());
+    let subject = Subject::Person(caller.incoming.caller);
+    let person = context.records.set().read().winner(&subject).map(|record| record.signed().clone());
     context.log.admit_newest(context.records.set()).await?;
     propose_when_supported(context, Command::AddOrder { order: call.order, person }).await?;
     context.notify_fleet();
@@ -121,10 +121,11 @@ pub async fn list_orders(
     context.log.sync().await?;
     let records = context.records.set().read();
     let ledger = context.log.ledger().read();
-    let is_asked =
-        |kept: &&KeptOrder| call.only.is_none_or(|id| id == kept.order.id) && call.after < Some(kept.order.id);
-    let status = |kept: &KeptOrder| order_status(&records, &ledger, kept, caller.owns());
-    Ok(wire::Page::of(ledger.orders().filter(is_asked).filter_map(status)))
+    let is_requested = |stored_order: &&KeptOrder| {
+        call.only.is_none_or(|id| id == stored_order.order.id) && call.after < Some(stored_order.order.id)
+    };
+    let status = |stored_order: &KeptOrder| order_status(&records, &ledger, stored_order, caller.owns());
+    Ok(wire::Page::of(ledger.orders().filter(is_requested).filter_map(status)))
 }
 
 /// Counts the answers to an order. `owned` restricts the result to the client that the caller owns, and gives `None` if
@@ -132,10 +133,10 @@ pub async fn list_orders(
 fn order_status(
     records: &RecordSet,
     ledger: &Ledger,
-    kept: &KeptOrder,
+    stored_order: &KeptOrder,
     owned: Option<ClientId>,
 ) -> Option<wire::OrderStatus> {
-    let addressed = if let Selector::Client(client) = kept.order.to { Some(client) } else { None };
+    let addressed = if let Selector::Client(client) = stored_order.order.to { Some(client) } else { None };
     let enrollments: Vec<&Enrollment> = match owned.or(addressed) {
         Some(client) => ledger.enrollment(&client).into_iter().collect(),
         None => ledger.enrollments().collect(),
@@ -145,7 +146,7 @@ fn order_status(
     let mut waiting = Vec::new();
     let mut done = Vec::new();
     for enrollment in enrollments {
-        match orders::participation(records, ledger, kept, enrollment) {
+        match orders::participation(records, ledger, stored_order, enrollment) {
             Participation::None => {}
             Participation::Answered(answer) if answer.run.failed.is_some() => failed.push((enrollment, Some(answer))),
             Participation::Answered(answer) => done.push((enrollment, Some(answer))),
@@ -161,8 +162,8 @@ fn order_status(
         return None;
     }
     Some(wire::OrderStatus {
-        id: kept.order.id,
-        order: kept.record.clone(),
+        id: stored_order.order.id,
+        order: stored_order.record.clone(),
         done: done.len() as u64,
         failed: failed.len() as u64,
         waiting: waiting.len() as u64,

@@ -116,22 +116,22 @@ pub async fn put_enrollment_secret(
     }
     context.enrollment_secrets.put(call.clone()).await?;
     // Both counts include this orchestrator.
-    let roster = context.peers.others().len() + 1;
-    let kept = context.peers.broadcast(call).await.len() + 1;
-    if kept > roster / 2 {
+    let roster_size = context.peers.others().len() + 1;
+    let stored_count = context.peers.broadcast(call).await.len() + 1;
+    if stored_count > roster_size / 2 {
         return Ok(());
     }
     Err(Failure::retry(format!(
-        "only {kept} of {roster} orchestrators stored the token's enrollment secret: try again when the cluster has \
-         a quorum"
+        "only {stored_count} of {roster_size} orchestrators stored the token's enrollment secret: try again when the \
+         cluster has a quorum"
     )))
 }
 
 /// Fetches a subject's record from the other orchestrators and saves it. Returns whether all of them answered.
 async fn fetch(context: &Context, subject: &Subject) -> bool {
-    let found = context.peers.broadcast(wire::GetRecords::about(vec![*subject])).await;
-    let all_answered = found.len() == context.peers.others().len();
-    for page in found {
+    let pages = context.peers.broadcast(wire::GetRecords::about(vec![*subject])).await;
+    let all_answered = pages.len() == context.peers.others().len();
+    for page in pages {
         // Records that do not verify are left out: their sender is of no use to us.
         if let Ok(records) = context.records.open(page.items)
             && let Err(failure) = context.records.insert(records).await

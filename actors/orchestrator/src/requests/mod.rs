@@ -1,7 +1,7 @@
 //! Answers calls to an orchestrator that belongs to a cluster.
 //!
 //! Invariant: every call is authorized by the caller's current role. A refusal that replica lag could explain is
-//! returned only after a linearizable read (`sync`).
+//! returned only after a linearizable read (`catch_up`).
 
 mod admin;
 mod commits;
@@ -362,15 +362,15 @@ pub async fn propose_when_supported(context: &Context, command: Command) -> Resu
 }
 
 /// Catches up, and fails unless the cluster has reached this version.
-pub async fn await_cluster_version(context: &Context, level: u8) -> Result<(), Failure> {
+pub async fn await_cluster_version(context: &Context, version: u8) -> Result<(), Failure> {
     for _ in 0..VERSION_POLLS {
-        if context.log.ledger().read().cluster_version() >= level || !context.cluster_versions.speaks(level) {
+        if context.log.ledger().read().cluster_version() >= version || !context.cluster_versions.speaks(version) {
             break;
         }
         context.env.clock.sleep(VERSION_POLL_INTERVAL).await;
     }
     context.log.sync().await?;
-    if context.log.ledger().read().cluster_version() >= level {
+    if context.log.ledger().read().cluster_version() >= version {
         Ok(())
     } else {
         Err(Failure::invalid(

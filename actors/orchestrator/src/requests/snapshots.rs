@@ -31,9 +31,9 @@ pub fn replica_snapshots(
     let own = caller.standing.reads_as();
     let client = match (own, call.client) {
         (Some(own), None) => own,
-        (Some(own), Some(asked)) if own == asked => own,
+        (Some(own), Some(requested)) if own == requested => own,
         (Some(_), Some(_)) => return Err(Failure::denied("a client may list only its own snapshots")),
-        (None, Some(asked)) => asked,
+        (None, Some(requested)) => requested,
         (None, None) => return Err(Failure::invalid("name the client whose snapshots to list")),
     };
     let records = context.records.set().read();

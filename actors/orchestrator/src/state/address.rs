@@ -18,14 +18,14 @@ pub struct Address {
 
 impl Address {
     /// Starts with only the configured address.
-    pub fn new(named: Option<String>) -> Self {
-        Self { named, sightings: Arc::default() }
+    pub fn new(configured: Option<String>) -> Self {
+        Self { named: configured, sightings: Arc::default() }
     }
 
     /// Records where a peer reaches this node, and returns the reports of all peers.
-    pub fn note(&self, by: NodeId, at: &str) -> BTreeMap<NodeId, String> {
+    pub fn note(&self, reporter: NodeId, address: &str) -> BTreeMap<NodeId, String> {
         let mut sightings = self.sightings.lock().unwrap_or_else(PoisonError::into_inner);
-        sightings.insert(by, at.to_owned());
+        sightings.insert(reporter, address.to_owned());
         sightings.clone()
     }
 }

@@ -104,17 +104,17 @@ impl Schedule {
     }
 
     /// Records a pass, and schedules a retry unless it was complete. The delay grows only while the damage is the same.
-    fn finish(&mut self, damage: Damage, pass: Pass, now: Duration) {
-        let previous = match self.retry {
-            Some((pause, _)) if damage == self.handled => pause,
+    fn finish(&mut self, damage: Damage, outcome: Pass, now: Duration) {
+        let previous_delay = match self.retry {
+            Some((delay, _)) if damage == self.handled => delay,
             _ => Duration::ZERO,
         };
-        let pause = match pass {
+        let delay = match outcome {
             Pass::Complete => None,
-            Pass::Partial => Some(AFTER_PARTIAL.after(previous)),
-            Pass::Failed => Some(AFTER_FAILURE.after(previous)),
+            Pass::Partial => Some(AFTER_PARTIAL.after(previous_delay)),
+            Pass::Failed => Some(AFTER_FAILURE.after(previous_delay)),
         };
-        self.retry = pause.map(|pause| (pause, now + pause));
+        self.retry = delay.map(|delay| (delay, now + delay));
         self.repair_tried = damage.packs().collect();
         self.handled = damage;
     }
@@ -135,8 +135,8 @@ impl Rescues {
     }
 
     /// Records the end of a pass that began with this damage.
-    pub fn finish(&self, key: DomainKey, damage: Damage, pass: Pass, now: Duration) {
-        self.with(key, |schedule| schedule.finish(damage, pass, now));
+    pub fn finish(&self, key: DomainKey, damage: Damage, outcome: Pass, now: Duration) {
+        self.with(key, |schedule| schedule.finish(damage, outcome, now));
     }
 
     /// Records that the leader has tried to repair these objects from the copies.

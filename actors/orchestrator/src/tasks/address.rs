@@ -34,10 +34,10 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs the task.
 pub async fn run(context: Context) {
-    let mut work = Work { context, alone: 0, left: BTreeSet::new(), pause: 0 };
+    let mut task = Work { context, alone: 0, left: BTreeSet::new(), pause: 0 };
     loop {
-        rounds::wait(&*work.context.env.clock, INTERVAL).await;
-        if let Err(failure) = work.round().await {
+        rounds::wait(&*task.context.env.clock, INTERVAL).await;
+        if let Err(failure) = task.round().await {
             tracing::warn!(%failure, "cannot update the orchestrators' addresses");
         }
     }
@@ -71,18 +71,18 @@ impl Work {
 
     /// This node's local address, or its name in the keyset if that resolves to it.
     async fn own_address(&self) -> Option<String> {
-        let own = self.local_address().await?;
-        let named = {
+        let local = self.local_address().await?;
+        let keyset_address = {
             let records = self.context.records.set().read();
             let (_, keyset) = records.keyset()?;
             keyset.orchestrators.iter().find(|node| node.id() == self.context.me)?.address.clone()
         };
-        for address in addresses::each(&named) {
-            if self.resolve(address).await.contains(&own) {
+        for address in addresses::each(&keyset_address) {
+            if self.resolve(address).await.contains(&local) {
                 return Some(address.to_owned());
             }
         }
-        Some(own.to_string())
+        Some(local.to_string())
     }
 
     /// The local address on the route to a peer's known address, on the default route, or on the route to a storage.
@@ -152,16 +152,16 @@ impl Work {
     /// Reads the peers' address records from the storages.
     async fn read_peer_addresses(&self) -> Result<(), Failure> {
         let others: Vec<NodeId> = self.context.peers.others().iter().map(|other| other.id()).collect();
-        let mut found: Vec<SignedRecord> = Vec::new();
+        let mut signed_records: Vec<SignedRecord> = Vec::new();
         for (_, store) in self.stores() {
             for other in &others {
                 let newest = tokio::time::timeout(TIMEOUT, newest(&*store, other)).await;
-                found.extend(newest.ok().and_then(Result::ok).unwrap_or_default());
+                signed_records.extend(newest.ok().and_then(Result::ok).unwrap_or_default());
             }
         }
         let before = self.context.peers.others();
         // Insert them one by one, so that an invalid record does not reject the rest.
-        for signed in found {
+        for signed in signed_records {
             if let Err(failure) = self.context.records.take(vec![signed]).await {
                 tracing::debug!(%failure, "ignoring an address record in the storage that cannot be verified");
             }
@@ -176,12 +176,12 @@ impl Work {
 
 /// An orchestrator's newest address records in a storage. They are unverified: any writer could have put them there.
 async fn newest(store: &dyn ObjectStore, node: &NodeId) -> Result<Vec<SignedRecord>, StoreError> {
-    let mut found = Vec::new();
+    let mut signed_records = Vec::new();
     for (path, _) in store.list(&address::prefix(node)).await?.iter().rev().take(RECORDS_PER_PEER) {
         match store.get(path, address::LEN_MAX).await {
-            Ok(bytes) => found.extend(address::decode(&bytes).ok()),
+            Ok(bytes) => signed_records.extend(address::decode(&bytes).ok()),
             Err(error) => tracing::debug!(%error, "cannot read an address record in the storage"),
         }
     }
-    Ok(found)
+    Ok(signed_records)
 }

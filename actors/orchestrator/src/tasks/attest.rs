@@ -110,20 +110,20 @@ impl AttestTurn {
         }
         let done = tokio::time::timeout(TIMEOUT, Box::pin(self.attest(&client, &repository))).await;
         // Leave at least half of the time to other clients.
-        let mut pause = clock.monotonic().saturating_sub(began);
+        let mut delay = clock.monotonic().saturating_sub(began);
         if let Err(failure) = done.unwrap_or_else(|_| Err(Failure::retry("the check timed out")))
             && !self.reads.is_exceeded()
         {
             tracing::warn!(client = client.short(), %failure, "cannot check snapshots for missing data; will retry");
-            pause = pause.max(RETRY_DELAY);
+            delay = delay.max(RETRY_DELAY);
         }
-        clock.monotonic() + pause
+        clock.monotonic() + delay
     }
 
     /// Attests a client's pending snapshots, and commits the result.
     async fn attest(&self, client: &ClientId, repository: &RepositoryId) -> Result<(), Failure> {
         let due = self.context.log.ledger().read().to_attest(client, repository);
-        let Some(Unattested { domain, keepers, found, base, fresh, again, mut forgotten }) = due else {
+        let Some(Unattested { domain, keepers, found: earlier_result, base, fresh, again, mut forgotten }) = due else {
             return Ok(());
         };
         // Until a damaged pack is rescued, its intact chunks would count as missing.
@@ -152,7 +152,7 @@ impl AttestTurn {
             Some(base) => self.root_nodes(&store, base).await?.unwrap_or_default(),
             None => Vec::new(),
         };
-        let mut check = Check { store: &store, finder, is_settled, complete_nodes, result: found };
+        let mut check = Check { store: &store, finder, is_settled, complete_nodes, result: earlier_result };
         self.check_new(&mut check, &fresh, began).await?;
         if !again.is_empty() {
             check.result.again = self.recheck(&mut check, repository, &again).await?;
@@ -187,8 +187,8 @@ impl AttestTurn {
         for snapshot in &returned {
             forgotten.remove(&snapshot.commit.sequence);
             // The other orchestrators cannot decode a longer list.
-            let has_room = check.result.lacking.len() < limits::INCOMPLETE_SNAPSHOTS_MAX;
-            if has_room && let (Some(missing), _) = self.find_missing(check, snapshot).await? {
+            let can_list_more = check.result.lacking.len() < limits::INCOMPLETE_SNAPSHOTS_MAX;
+            if can_list_more && let (Some(missing), _) = self.find_missing(check, snapshot).await? {
                 check.result.lacking.push(report_incomplete(snapshot, missing, check.is_settled));
             }
         }

@@ -1,6 +1,6 @@
 //! Runs a task's endless loop under the orchestrator's supervisor.
 //!
-//! Invariant: if the loop ends or panics, its actor fails, so that the orchestrator reopens all of its parts.
+//! Invariant: if the loop ends or panics, its actor fails, so that the orchestrator reopens all of its components.
 
 use actors_net::tasks::Tasks;
 use futures_util::future::BoxFuture;

@@ -44,8 +44,8 @@ struct Retry {
 }
 
 impl Retry {
-    fn fail(&mut self, now: Duration, pause_max: Duration) {
-        self.pause = Backoff::new(PAUSE_MIN, pause_max).after(self.pause);
+    fn fail(&mut self, now: Duration, delay_max: Duration) {
+        self.pause = Backoff::new(PAUSE_MIN, delay_max).after(self.pause);
         self.until = now + self.pause;
     }
 }
@@ -144,18 +144,18 @@ async fn run_when_due(task: &Task) -> Result<Infallible, Failure> {
                 None
             }
             Err((failure, _)) if failure.code == Code::Fenced => return Err(failure),
-            Err((failure, pause_max)) => {
-                backoff.fail(clock.monotonic(), pause_max);
+            Err((failure, delay_max)) => {
+                backoff.fail(clock.monotonic(), delay_max);
                 Some(failure.message)
             }
         };
 
         // A disk that stays unplugged for weeks must not fill the logs.
-        let is_news = error.as_ref() != state.error.as_ref().map(|error| &error.message);
-        if is_news && error.is_some() {
+        let has_error_changed = error.as_ref() != state.error.as_ref().map(|error| &error.message);
+        if has_error_changed && error.is_some() {
             tracing::warn!(location = task.own.name(), error, "copying or scrubbing failed");
         }
-        if is_news || is_requested || task.state()?.progress.is_some() {
+        if has_error_changed || is_requested || task.state()?.progress.is_some() {
             // A disk may be served only until its run has ended.
             let location = Scope::Location(task.repository(), task.own.location.slot);
             Box::pin(storages::refresh(&task.context, location)).await;

@@ -14,10 +14,10 @@ pub async fn sweep(context: &Context) -> Result<(), Failure> {
 
 /// Sends the enrollment secrets to an orchestrator that may have missed them, being new or offline.
 pub async fn hand_over(context: &Context, to: NodeId) -> Result<(), Failure> {
-    for release in context.enrollment_secrets.all()? {
-        let is_over = tokens::is_over(&context.records.set().read(), &context.log.ledger().read(), &release.token);
+    for secret in context.enrollment_secrets.all()? {
+        let is_over = tokens::is_over(&context.records.set().read(), &context.log.ledger().read(), &secret.token);
         if !is_over {
-            context.peers.call(to, release, PASS_ON_TIMEOUT).await?;
+            context.peers.call(to, secret, PASS_ON_TIMEOUT).await?;
         }
     }
     Ok(())

@@ -143,16 +143,16 @@ impl Logged {
         let client = &enrollment.client;
         let logged = self.reports.entry(*client).or_default();
         let runs = ledger.kept_runs(client);
-        for kept in &runs[runs.partition_point(|kept| kept.change <= logged.change)..] {
-            logged.change = kept.change;
-            if let Some(cause) = kept.record.run.failed
-                && is_failure(&kept.record)
+        for kept_run in &runs[runs.partition_point(|kept_run| kept_run.change <= logged.change)..] {
+            logged.change = kept_run.change;
+            if let Some(cause) = kept_run.record.run.failed
+                && is_failure(&kept_run.record)
             {
                 tracing::info!(
                     target: "events",
                     name = records.client_name(enrollment),
                     client = client.short(),
-                    run = kept.number,
+                    run = kept_run.number,
                     cause = health::words(cause).0,
                     "backup failed"
                 );

@@ -54,7 +54,7 @@ async fn check_regularly(context: &Context) {
         // A leader has no cluster time without a quorum either, so the quorum is confirmed before the clocks are
         // blamed.
         let clocks_disagree = log.leads() && log.time().is_none() && log.sync().await.is_ok() && log.time().is_none();
-        context.health.clocks_disagree.write(|known| *known = clocks_disagree);
+        context.health.clocks_disagree.write(|shared| *shared = clocks_disagree);
         health::update_backlog(context);
         check(context).await;
     }
@@ -98,7 +98,7 @@ async fn check(context: &Context) {
         issues.check_configuration(&storages, &domains);
     }
     let now = context.env.clock.monotonic();
-    context.health.issues.write(|known| known.update(&issues, &keyset.name, now));
+    context.health.issues.write(|shared| shared.update(&issues, &keyset.name, now));
 }
 
 /// The answer of each orchestrator, in the order of the roster. This node's answer is `own`.

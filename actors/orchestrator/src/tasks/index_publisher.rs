@@ -61,13 +61,13 @@ type Waiting = BTreeSet<(ClientId, ObjectName)>;
 
 /// Runs the publisher.
 pub async fn run(context: Context) {
-    let work = Work { context, memory: Mutex::default(), heads: Heads::default() };
+    let task = Work { context, memory: Mutex::default(), heads: Heads::default() };
     loop {
-        if work.context.log.leads() {
-            work.round().await;
+        if task.context.log.leads() {
+            task.round().await;
         }
         let is_late = probe::buggify(Point::PublisherSleeps);
-        rounds::wait(&*work.context.env.clock, if is_late { 6 * INTERVAL } else { INTERVAL }).await;
+        rounds::wait(&*task.context.env.clock, if is_late { 6 * INTERVAL } else { INTERVAL }).await;
     }
 }
 
@@ -118,9 +118,9 @@ impl Work {
                 Code::Fenced => {}
                 // The storage or the log rejects writes. Back off, because each attempt wastes many reads.
                 _ => {
-                    let previous = memory.rests.get(&domain_key).map_or(Duration::ZERO, |(_, pause)| *pause);
-                    let pause = Backoff::new(INTERVAL, REST_MAX).after(previous);
-                    memory.rests.insert(domain_key, (now() + pause, pause));
+                    let previous = memory.rests.get(&domain_key).map_or(Duration::ZERO, |(_, delay)| *delay);
+                    let delay = Backoff::new(INTERVAL, REST_MAX).after(previous);
+                    memory.rests.insert(domain_key, (now() + delay, delay));
                 }
             });
         }
@@ -180,31 +180,33 @@ impl Work {
             }
             let _publishing = self.context.publishing.lock().await;
             let Some(chore) = self.next(&repository, &domain, waiting.as_ref()) else { return Ok(()) };
-            let store = Publisher::open(&self.context, repository, domain).await?;
-            let mut round = Round::new(&store);
-            let done = self.carry_out(chore, &store, &mut round).await;
+            let publisher = Publisher::open(&self.context, repository, domain).await?;
+            let mut round = Round::new(&publisher);
+            let done = self.carry_out(chore, &publisher, &mut round).await;
             self.memory(|memory| memory.aside.extend(round.aside));
             done?;
         }
         Ok(())
     }
 
-    async fn carry_out(&self, chore: Chore, store: &Publisher, round: &mut Round<'_>) -> Result<(), Failure> {
-        let mut charged = self.memory(|memory| memory.charged.clone());
+    async fn carry_out(&self, chore: Chore, publisher: &Publisher, round: &mut Round<'_>) -> Result<(), Failure> {
+        let mut suspect_quotas = self.memory(|memory| memory.charged.clone());
         let done = match chore {
             Chore::Publish { scope, own } => {
-                Box::pin(own_segments::publish(store, scope.is_some(), own, &mut charged, round, &self.heads)).await
+                let is_private = scope.is_some();
+                Box::pin(own_segments::publish(publisher, is_private, own, &mut suspect_quotas, round, &self.heads))
+                    .await
             }
             Chore::Merge { scope, runs } => {
                 let first = runs.iter().flatten().next().copied();
-                match (merge::merge(store, scope, runs).await, first) {
+                match (merge::merge(publisher, scope, runs).await, first) {
                     (Err(failure), Some(first)) => round.failed(Piece::Runs(first), failure).await.map(drop),
                     _ => Ok(()),
                 }
             }
-            Chore::Repair { scope, lost } => repair::repair(store, scope, lost, &mut charged, round).await,
+            Chore::Repair { scope, lost } => repair::repair(publisher, scope, lost, &mut suspect_quotas, round).await,
         };
-        self.memory(|memory| memory.charged = charged);
+        self.memory(|memory| memory.charged = suspect_quotas);
         done
     }
 
@@ -216,18 +218,18 @@ impl Work {
         let ledger = self.context.log.ledger().read();
         let reuse = ledger.reuse(repository, domain)?;
         let now = self.context.env.clock.monotonic();
-        let mut aside = self.memory(|memory| {
+        let mut deferred = self.memory(|memory| {
             memory.aside.forget(now);
             memory.aside.clone()
         });
         if let Some((present, earlier)) = few_waiting(reuse).zip(waiting) {
             for (client, name) in present.difference(earlier) {
-                aside.never(Piece::Own(*client, *name));
+                deferred.never(Piece::Own(*client, *name));
             }
         }
-        let mut chore = publishing::next(reuse, trust, &aside, now)?;
+        let mut chore = publishing::next(reuse, trust, &deferred, now)?;
         if let Chore::Publish { scope: Some(client), own } = &mut chore {
-            own.extend(publishing::of_other_members(reuse, client, &aside, now));
+            own.extend(publishing::of_other_members(reuse, client, &deferred, now));
             own.truncate(limits::PUBLISH_OWN_MAX);
         }
         Some(chore)

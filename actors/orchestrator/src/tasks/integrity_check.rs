@@ -58,7 +58,7 @@ impl Check {
                 // A confirmed problem is checked again daily, whatever the usual interval is.
                 self.next = now + EXPIRIES_INTERVAL;
             }
-            // A first finding leaves `next` in the past, so that the check is repeated after one delay to confirm it.
+            // A first finding leaves `due_at` in the past, so that the check is repeated after one delay to confirm it.
             Ok(Some(_)) => self.is_suspected = true,
             Err(failure) => {
                 self.backoff = Backoff::new(2 * pause(), interval / 2).after(previous_backoff);
@@ -115,14 +115,14 @@ async fn check_expiries(context: &Context) -> Result<Option<String>, Failure> {
     };
     let mut failed = None;
     for (client, name) in clients {
-        let found = async {
+        let unjustified = async {
             let history = history(context, &client, &[])?;
             let now = context.env.clock.now();
             let checkable: Vec<_> = history.checkable(now).map(|(snapshot, _)| snapshot.clone()).collect();
             let dates = signed_dates(context, &client, checkable, &Reads::direct()).await?;
             Ok::<_, Failure>(history.unjustified(&dates, now))
         };
-        match found.await.as_deref() {
+        match unjustified.await.as_deref() {
             Ok([]) => {}
             Ok([first, ..]) => {
                 return Ok(Some(format!(

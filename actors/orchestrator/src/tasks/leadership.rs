@@ -42,7 +42,7 @@ async fn hand_over(context: &Context, successors: &[(u64, NodeId)], reason: &str
 
 fn name_of(context: &Context, node: NodeId) -> String {
     let roster = context.records.set().read().roster();
-    roster.into_iter().find(|known| known.id() == node).map_or_else(|| node.short(), |known| known.name)
+    roster.into_iter().find(|member| member.id() == node).map_or_else(|| node.short(), |member| member.name)
 }
 
 async fn follow_quorum(context: &Context) {

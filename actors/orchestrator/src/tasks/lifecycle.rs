@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 
 use crate::{context::Context, health::storages};
 
-/// The delay between two looks for a storage whose check is due.
+/// The delay between two searches for a storage whose check is due.
 const INTERVAL: Duration = Duration::from_secs(5);
 
 /// The loop of the task.

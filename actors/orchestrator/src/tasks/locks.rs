@@ -15,7 +15,7 @@ use protocol::{backoff::Backoff, wire::LockStatus};
 
 use crate::{context::Context, health, marker_check::VerifiedStore, rounds};
 
-/// The delay between two looks for a change of the leader or of a storage's record.
+/// The delay between two checks for a change of the leader or of a storage's record.
 const CHANGE_INTERVAL: Duration = Duration::from_secs(3);
 /// The time between two readings of the marker's lock. Locks count in days, and providers charge for requests.
 const MARKER_INTERVAL: Duration = Duration::from_secs(3600);
@@ -32,10 +32,10 @@ const RETRY: Backoff = Backoff::new(Duration::from_secs(30), Duration::from_secs
 pub async fn run(context: Context) {
     loop {
         let stores = health::locks::stores(&context);
-        let leads = context.log.leads();
+        let is_leader = context.log.leads();
         let mut watches = Vec::new();
         for store in &stores {
-            watches.push(Box::pin(Watch::new(&context, store).run(leads)));
+            watches.push(Box::pin(Watch::new(&context, store).run(is_leader)));
         }
         let work = async {
             join_all(watches).await;
@@ -43,19 +43,19 @@ pub async fn run(context: Context) {
         };
         tokio::select! {
             biased;
-            () = changed(&context, &stores, leads) => {}
+            () = changed(&context, &stores, is_leader) => {}
             () = work => {}
         }
     }
 }
 
 /// Returns when the leadership or a store has changed. Each new record of a storage makes a new store.
-async fn changed(context: &Context, stores: &[Arc<VerifiedStore>], leads: bool) {
+async fn changed(context: &Context, stores: &[Arc<VerifiedStore>], is_leader: bool) {
     loop {
         rounds::wait(&*context.env.clock, CHANGE_INTERVAL).await;
         let current = health::locks::stores(context);
         let are_same = current.len() == stores.len() && current.iter().zip(stores).all(|(a, b)| Arc::ptr_eq(a, b));
-        if !are_same || context.log.leads() != leads {
+        if !are_same || context.log.leads() != is_leader {
             return;
         }
     }
@@ -91,40 +91,40 @@ struct Watch<'a> {
 
 impl<'a> Watch<'a> {
     fn new(context: &'a Context, store: &'a VerifiedStore) -> Self {
-        let samples = Attempts::default();
-        let passes = Attempts::default();
+        let sample_backoff = Attempts::default();
+        let pass_backoff = Attempts::default();
         Self {
             context,
             store,
             sample: None,
-            samples,
-            passes,
+            samples: sample_backoff,
+            passes: pass_backoff,
             pass_obstacle: None,
             read_at: context.env.clock.monotonic(),
         }
     }
 
-    async fn run(mut self, leads: bool) {
+    async fn run(mut self, is_leader: bool) {
         let context = self.context;
-        let mut pause = Duration::ZERO;
+        let mut delay = Duration::ZERO;
         loop {
             let reading = self.read().await;
             let needs_pass = reading.as_ref().is_ok_and(|status| is_due(status, context.now()));
-            let is_well = reading.is_ok() && !needs_pass;
-            if is_well {
+            let is_up_to_date = reading.is_ok() && !needs_pass;
+            if is_up_to_date {
                 self.passes = Attempts::default();
                 self.pass_obstacle = None;
             }
             self.publish(reading);
 
-            if needs_pass && leads && self.now() >= self.passes.next {
+            if needs_pass && is_leader && self.now() >= self.passes.next {
                 self.renew().await;
-            } else if is_well {
-                pause = Duration::ZERO;
+            } else if is_up_to_date {
+                delay = Duration::ZERO;
                 context.env.clock.sleep(MARKER_INTERVAL).await;
             } else {
-                pause = RECHECK.after(pause);
-                context.env.clock.sleep(pause).await;
+                delay = RECHECK.after(delay);
+                context.env.clock.sleep(delay).await;
             }
         }
     }

@@ -158,8 +158,8 @@ async fn perform(context: &Context, key: DomainKey, task: PruneTask, memory: &mu
         let measured = measure(context, key, request, options).await;
         memory.measure_doublings =
             if measured.is_ok() { 0 } else { MEASURE_DOUBLINGS_MAX.min(memory.measure_doublings + 1) };
-        let pause = Backoff::uncapped(MEASURE_AGAIN).delay(memory.measure_doublings);
-        memory.measure_after = context.env.clock.monotonic() + pause;
+        let delay = Backoff::uncapped(MEASURE_AGAIN).delay(memory.measure_doublings);
+        memory.measure_after = context.env.clock.monotonic() + delay;
         return measured;
     }
     let activity = Activity::default();
@@ -196,7 +196,8 @@ async fn report(context: &Context, run: &Run<'_>, activity: &Activity) -> Infall
     }
 }
 
-/// Backs off after a failure. One that persists ends the run, so that a person hears of it and purging is never blocked.
+/// Backs off after a failure. One that persists ends the run, so that a person hears of it and purging is never
+/// blocked.
 async fn handle_failure(context: &Context, key: DomainKey, task: PruneTask, memory: &mut Memory, failure: Failure) {
     tracing::warn!(%failure, domain = key.1.short(), ?task, "pruning failed");
     let now = context.env.clock.monotonic();

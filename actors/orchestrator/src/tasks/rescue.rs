@@ -1,5 +1,5 @@
-//! The leader's task that rescues the intact chunks of damaged packs. It is a task of its own, because a read of a failing
-//! disk may hang.
+//! The leader's task that rescues the intact chunks of damaged packs. It is a task of its own, because a read of a
+//! failing disk may hang.
 
 use std::time::Duration;
 
@@ -23,11 +23,11 @@ pub async fn run(context: Context) {
         }
         for key in context.stored_domains() {
             let Some(damage) = due_damage(&context, key) else { continue };
-            let pass = Box::pin(rescue(&context, key, &damage)).await.unwrap_or_else(|failure| {
+            let outcome = Box::pin(rescue(&context, key, &damage)).await.unwrap_or_else(|failure| {
                 tracing::warn!(%failure, domain = key.1.short(), "cannot rescue the chunks of damaged packs yet");
                 Pass::Failed
             });
-            context.rescues.finish(key, damage, pass, clock.monotonic());
+            context.rescues.finish(key, damage, outcome, clock.monotonic());
         }
     }
 }

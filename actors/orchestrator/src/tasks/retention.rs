@@ -109,21 +109,21 @@ pub async fn run(context: Context, cache: ReadCache) {
     let mut last = None;
     loop {
         let began = clock.monotonic();
-        let mut rest = INTERVAL;
+        let mut round_delay = INTERVAL;
         let state = {
             let ledger = context.log.ledger().read();
             let is_ready = ledger.cluster_version() >= cluster_version::RETENTION && !ledger.is_importing();
             is_ready.then(|| (ledger.applied(), began.as_secs() / RETRY.as_secs()))
         };
-        // Look for due clients only after the ledger has changed, or once in each `RETRY` period.
+        // Look for due clients only after the ledger has changed, or once in each `RETRY_DELAY` period.
         if state.is_some() && state != last && context.log.leads() {
             last = state;
             for (client, storage) in memory.due(&context).await {
                 turns.push(client, storage);
             }
-            rest = rest.max((clock.monotonic() - began) * REST_FACTOR);
+            round_delay = round_delay.max((clock.monotonic() - began) * REST_FACTOR);
         }
-        for (client, evaluated) in turns.run_during(rounds::wait(&*clock, rest)).await {
+        for (client, evaluated) in turns.run_during(rounds::wait(&*clock, round_delay)).await {
             memory.evaluated.extend(evaluated.map(|evaluated| (client, evaluated)));
             // The client may have changed during its turn, when it could not be queued.
             last = None;
@@ -153,8 +153,8 @@ async fn evaluate(context: Context, client: ClientId, reads: Reads) -> Option<Ev
         Err(failure) => tracing::warn!(client = client.short(), %failure, "cannot apply retention; will retry"),
     }
     let is_final = applied.is_ok_and(|evaluation| !evaluation.history.needs_measuring());
-    let pause = if is_final { AGAIN } else { RETRY + (clock.monotonic() - began) * RETRY_FACTOR };
-    Some(Evaluated { inputs, next: clock.monotonic() + pause.min(AGAIN) })
+    let delay = if is_final { AGAIN } else { RETRY + (clock.monotonic() - began) * RETRY_FACTOR };
+    Some(Evaluated { inputs, next: clock.monotonic() + delay.min(AGAIN) })
 }
 
 impl Memory {

@@ -44,10 +44,10 @@ pub async fn follow_roster(context: &Context) -> Result<(), Failure> {
 
 /// The nodes of the roster that respond and support the cluster version, including this one.
 async fn answering(context: &Context) -> BTreeSet<NodeId> {
-    let level = context.log.ledger().read().cluster_version();
+    let version = context.log.ledger().read().cluster_version();
     let supported_versions = peer_versions(context).await;
-    let fit = supported_versions.iter().filter(|(_, supported)| supported.levels.speaks(level));
-    fit.map(|(node, _)| *node).chain([context.me]).collect()
+    let compatible = supported_versions.iter().filter(|(_, supported)| supported.levels.speaks(version));
+    compatible.map(|(node, _)| *node).chain([context.me]).collect()
 }
 
 /// The supported versions of the peers that respond.
@@ -83,26 +83,26 @@ pub async fn raise_cluster_version(context: &Context) -> Result<(), Failure> {
 /// Raises the cluster version by one if every orchestrator of the roster has signed a statement that it supports it.
 /// Otherwise it does nothing.
 async fn raise_once(context: &Context) -> Result<(), Failure> {
-    let (level, roster) = {
+    let (next_version, roster) = {
         let ledger = context.log.ledger().read();
         let Some((_, keyset)) = ledger.keyset() else { return Ok(()) };
         (ledger.cluster_version().saturating_add(1), members(keyset))
     };
     // A voter that is not in the roster has not been asked, and may still be needed.
-    if !context.cluster_versions.speaks(level) || !context.log.follows(&roster) {
+    if !context.cluster_versions.speaks(next_version) || !context.log.follows(&roster) {
         return Ok(());
     }
     let supported_versions = peer_versions(context).await;
-    let speaking = supported_versions.into_iter().filter(|(_, supported)| supported.levels.speaks(level));
+    let supporting = supported_versions.into_iter().filter(|(_, supported)| supported.levels.speaks(next_version));
     let mut statements: BTreeMap<NodeId, Signed> =
-        speaking.filter_map(|(node, supported)| Some((node, supported.statement?))).collect();
+        supporting.filter_map(|(node, supported)| Some((node, supported.statement?))).collect();
     statements.insert(context.me, context.statement.clone());
     let is_missing = |node: &NodeId| !statements.contains_key(node);
     if roster.values().any(is_missing) {
         return Ok(());
     }
     let statements = roster.values().filter_map(|node| statements.remove(node)).collect();
-    context.log.propose(Command::RaiseVersion { level, statements }).await?;
+    context.log.propose(Command::RaiseVersion { level: next_version, statements }).await?;
     Ok(())
 }
 
@@ -112,15 +112,15 @@ pub async fn ask_for_keyset(context: &Context) -> Result<(), Failure> {
     let Some(own) = context.records.set().read().keyset_record().cloned() else { return Ok(()) };
     let Some(root) = own.first_root() else { return Ok(()) };
     let adopt = || wire::Adopt { keyset: own.signed().clone(), root, proof: Hash::default() };
-    let asked = context.peers.others().into_iter().map(|other| async move {
+    let greetings = context.peers.others().into_iter().map(|other| async move {
         let hello = wire::Hello { agent: actors_net::AGENT.into() };
         let shown = context.peers.call(other.id(), hello, PASS_ON_TIMEOUT).await.ok()?.keyset?;
         let shown = context.records.set().read().open(shown).ok()?;
         Some((other.id(), shown)).filter(|(_, shown)| matches!(shown.payload(), Payload::Keyset(_)))
     });
-    let shown: Vec<_> = futures_util::future::join_all(asked).await.into_iter().flatten().collect();
-    let late = shown.iter().filter(|(_, shown)| shown.version() < own.version());
-    let submitted = late.map(|(node, _)| context.peers.call(*node, adopt(), PASS_ON_TIMEOUT));
+    let shown: Vec<_> = futures_util::future::join_all(greetings).await.into_iter().flatten().collect();
+    let outdated = shown.iter().filter(|(_, shown)| shown.version() < own.version());
+    let submitted = outdated.map(|(node, _)| context.peers.call(*node, adopt(), PASS_ON_TIMEOUT));
     futures_util::future::join_all(submitted).await;
     let newer: Vec<Record> =
         shown.into_iter().map(|(_, shown)| shown).filter(|shown| shown.version() > own.version()).collect();
@@ -130,16 +130,16 @@ pub async fn ask_for_keyset(context: &Context) -> Result<(), Failure> {
 /// Re-encrypts each shared secret that lacks a valid record for the whole roster. The first live holder in the roster
 /// does so at once, the others after a random delay.
 pub async fn wrap_for_newcomers(context: &Context) -> Result<(), Failure> {
-    let sealed: Vec<Record> = {
+    let encrypted: Vec<Record> = {
         let records = context.records.set().read();
         let Some((_, keyset)) = records.keyset() else { return Ok(()) };
         records.secrets().filter_map(|id| rewrap(context, &records, keyset, id)).collect()
     };
-    if sealed.is_empty() {
+    if encrypted.is_empty() {
         return Ok(());
     }
-    let push = wire::Push { records: sealed.iter().map(|record| record.signed().clone()).collect() };
-    context.records.insert(sealed).await?;
+    let push = wire::Push { records: encrypted.iter().map(|record| record.signed().clone()).collect() };
+    context.records.insert(encrypted).await?;
     let _ = context.peers.broadcast(push).await;
     Ok(())
 }
@@ -158,8 +158,8 @@ fn rewrap(context: &Context, records: &RecordSet, keyset: &Keyset, id: SecretId)
         return None;
     }
 
-    let sealed = match SharedSecret::seal(id, &committed, keyset.orchestrators.iter().map(|member| member.sealing)) {
-        Ok(sealed) => sealed,
+    let encrypted = match SharedSecret::seal(id, &committed, keyset.orchestrators.iter().map(|member| member.sealing)) {
+        Ok(encrypted) => encrypted,
         Err(error) => {
             tracing::warn!(?id, %error, "cannot encrypt a shared secret, because an orchestrator's key is invalid");
             return None;
@@ -170,7 +170,7 @@ fn rewrap(context: &Context, records: &RecordSet, keyset: &Keyset, id: SecretId)
     let before = own_record.map(Record::version).unwrap_or_default();
     tracing::info!(?id, "re-encrypted a shared secret for the new list of orchestrators");
     let cluster = *context.log.ledger().read().cluster();
-    Some(Record::sign(&context.identity.signer(), cluster, before.next(before.keyset)?, Payload::Secret(sealed)))
+    Some(Record::sign(&context.identity.signer(), cluster, before.next(before.keyset)?, Payload::Secret(encrypted)))
 }
 
 /// Whether this node should re-encrypt a secret now. The first live orchestrator that holds it acts at once. In case it

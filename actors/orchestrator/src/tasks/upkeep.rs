@@ -25,19 +25,19 @@ const ROUNDS_PER_REVIEW: u64 = 60;
 
 /// Runs the rounds. Returns if the enrollment secrets cannot be erased, so that the orchestrator restarts from disk.
 pub async fn run(context: Context, service: Arc<dyn Service>) {
-    let mut state = State { context, rounds: 0, handed: Shared::new(BTreeSet::new()), tasks: Tasks::new() };
+    let mut task = State { context, rounds: 0, handed: Shared::new(BTreeSet::new()), tasks: Tasks::new() };
     loop {
-        rounds::wait(&*state.context.env.clock, INTERVAL).await;
-        if state.context.log.leads() {
-            state.lead().await;
+        rounds::wait(&*task.context.env.clock, INTERVAL).await;
+        if task.context.log.leads() {
+            task.lead().await;
         }
-        if let Err(failure) = enrollment_secrets::sweep(&state.context).await {
+        if let Err(failure) = enrollment_secrets::sweep(&task.context).await {
             tracing::error!(%failure, "cannot erase enrollment secrets");
             return;
         }
-        state.share().await;
-        if state.rounds.is_multiple_of(ROUNDS_PER_REVIEW) {
-            state.context.connections.review(&*service);
+        task.share().await;
+        if task.rounds.is_multiple_of(ROUNDS_PER_REVIEW) {
+            task.context.connections.review(&*service);
         }
     }
 }
@@ -95,14 +95,14 @@ impl State {
             tracing::warn!(%failure, "cannot encrypt the shared secrets for a new orchestrator");
         }
         let alive = self.context.gossip.alive();
-        self.handed.write(|handed| handed.retain(|node| alive.contains(node)));
+        self.handed.write(|supplied_peers| supplied_peers.retain(|node| alive.contains(node)));
         for node in self.context.peers.others().iter().map(|other| other.id()).filter(|node| alive.contains(node)) {
-            if self.handed.write(|handed| handed.insert(node)) {
+            if self.handed.write(|supplied_peers| supplied_peers.insert(node)) {
                 let context = self.context.clone();
-                let handed = self.handed.clone();
+                let supplied_peers = self.handed.clone();
                 self.tasks.spawn(async move {
                     if enrollment_secrets::hand_over(&context, node).await.is_err() {
-                        handed.write(|handed| handed.remove(&node));
+                        supplied_peers.write(|supplied_peers| supplied_peers.remove(&node));
                     }
                 });
             }

@@ -24,14 +24,14 @@ const PAUSE_MAX: Duration = Duration::from_secs(3600);
 
 /// Runs the task.
 pub async fn run(context: Context) {
-    let mut job = Job { context, attempts: BTreeMap::new() };
+    let mut task = Job { context, attempts: BTreeMap::new() };
     loop {
-        rounds::wait(&*job.context.env.clock, INTERVAL).await;
-        if let Err(failure) = job.round().await {
+        rounds::wait(&*task.context.env.clock, INTERVAL).await;
+        if let Err(failure) = task.round().await {
             tracing::warn!(%failure, "cannot complete the weekly report; will retry");
         }
-        let failing = job.failing();
-        job.context.unreported.write(|unreported| *unreported = failing);
+        let failing = task.failing();
+        task.context.unreported.write(|unreported| *unreported = failing);
     }
 }
 
@@ -45,7 +45,7 @@ struct Job {
 enum Attempt {
     /// The target has the report of this week, and the log must still record that.
     Delivered(ReportPeriod),
-    /// The next attempt is due at `retry`, by the monotonic clock.
+    /// The next attempt is due at `retry_at`, by the monotonic clock.
     Failed { retry: Duration, pause: Duration },
 }
 
@@ -72,8 +72,8 @@ impl Job {
 
         let delivered = owed.iter().filter(|target| self.is_delivered(target, week));
         let changes: Vec<_> = delivered.map(|target| weekly::sent_change(target, week)).collect();
-        for some in changes.chunks(limits::ALERT_CHANGES_MAX) {
-            context.log.propose(Command::UpdateAlerts { changes: some.to_vec() }).await?;
+        for batch in changes.chunks(limits::ALERT_CHANGES_MAX) {
+            context.log.propose(Command::UpdateAlerts { changes: batch.to_vec() }).await?;
         }
         Ok(())
     }
@@ -103,7 +103,7 @@ impl Job {
 
     fn is_due(&self, target: &Target, week: ReportPeriod) -> bool {
         match self.attempts.get(&target.name) {
-            Some(Attempt::Failed { retry, .. }) => *retry <= self.context.env.clock.monotonic(),
+            Some(Attempt::Failed { retry: retry_at, .. }) => *retry_at <= self.context.env.clock.monotonic(),
             _ => !self.is_delivered(target, week),
         }
     }
@@ -113,11 +113,11 @@ impl Job {
             Ok(()) => Attempt::Delivered(week),
             Err(why) => {
                 tracing::warn!(to = target.name, why, "cannot deliver the weekly report; will retry");
-                let pause = match self.attempts.get(&target.name) {
-                    Some(Attempt::Failed { pause, .. }) => Backoff::new(PAUSE_FIRST, PAUSE_MAX).after(*pause),
+                let delay = match self.attempts.get(&target.name) {
+                    Some(Attempt::Failed { pause: delay, .. }) => Backoff::new(PAUSE_FIRST, PAUSE_MAX).after(*delay),
                     _ => PAUSE_FIRST,
                 };
-                Attempt::Failed { retry: self.context.env.clock.monotonic() + pause, pause }
+                Attempt::Failed { retry: self.context.env.clock.monotonic() + delay, pause: delay }
             }
         };
         self.attempts.insert(target.name.clone(), attempt);

@@ -119,13 +119,13 @@ impl Route {
         T: DeserializeOwned,
         E: DeserializeOwned + std::error::Error,
     {
-        let Network { peers, memory, marker, clocks, .. } = &self.network;
+        let Network { peers, memory: promises, marker: version_marker, clocks, .. } = &self.network;
         // The mark is raised before an entry is stored as durable, so it covers this message.
-        let mut bytes = vec![marker.get()];
+        let mut bytes = vec![version_marker.get()];
         bytes.extend(clocks.majority().unwrap_or_default().0.to_be_bytes());
         bytes.extend(codec::encode(message));
         let call = wire::Raft { to: self.target, message: bytes };
-        memory.consult(peers, self.member.node).await.map_err(|failure| unreachable(&failure))?;
+        promises.consult(peers, self.member.node).await.map_err(|failure| unreachable(&failure))?;
         let answer = peers.call(self.member.node, call, timeout).await;
         let bytes = answer.map_err(|failure| unreachable(&failure))?;
         let (clock, reply) = split_time(&bytes).map_err(|failure| unreachable(&failure))?;
@@ -140,7 +140,7 @@ impl Route {
     /// Sends entries, and records the voter's acknowledgement.
     async fn append(&self, request: AppendEntriesRequest<TypeConfig>, timeout: Duration) -> Appended {
         let own_vote = request.vote;
-        let sent = promised(&own_vote, last_of(&request));
+        let promise = promised(&own_vote, last_of(&request));
         let answer = self.send(&Message::Append(request), timeout).await?;
         if let AppendEntriesResponse::HigherVote(vote) = &answer {
             self.network.check_term(vote).map_err(|failure| unreachable(&failure))?;
@@ -148,9 +148,9 @@ impl Route {
             self.network.acknowledgements.record(self.target, own_vote);
         }
         match answer {
-            AppendEntriesResponse::Success => self.network.memory.note(self.target, sent),
+            AppendEntriesResponse::Success => self.network.memory.note(self.target, promise),
             AppendEntriesResponse::PartialSuccess(Some(matched)) => {
-                self.network.memory.note(self.target, Promise { index: matched.index, ..sent });
+                self.network.memory.note(self.target, Promise { index: matched.index, ..promise });
             }
             _ => {}
         }
@@ -159,12 +159,12 @@ impl Route {
 
     fn transfer(&self, request: AppendEntriesRequest<TypeConfig>) -> Transfer {
         let vote = request.vote;
-        let prev = request.prev_log_id;
-        let last = last_of(&request);
+        let prev_log_id = request.prev_log_id;
+        let last_log_id = last_of(&request);
         let route = self.clone();
         let mut task = JoinSet::new();
         task.spawn(async move { route.append(request, TRANSFER_TIMEOUT).await });
-        Transfer { vote, prev, last, task }
+        Transfer { vote, prev: prev_log_id, last: last_log_id, task }
     }
 }
 
@@ -185,13 +185,13 @@ impl RaftNetwork<TypeConfig> for Voter {
             AppendEntriesRequest { vote, prev_log_id, leader_commit: request.leader_commit, entries: Vec::new() }
         });
         let transfer = self.transfer.insert(running_transfer.unwrap_or_else(|| self.route.transfer(request)));
-        let slow = || unreachable(&Failure::retry(format!("no reply to log entries within {timeout:?}")));
+        let timed_out = || unreachable(&Failure::retry(format!("no reply to log entries within {timeout:?}")));
         // This ends only at the deadline, so that the transfer has the whole timeout to finish first.
         let heartbeat_reply = async {
             let deadline = tokio::time::timeout(timeout, std::future::pending::<()>());
             let Some(heartbeat) = heartbeat else {
                 let _ = deadline.await;
-                return Err(slow());
+                return Err(timed_out());
             };
             tokio::join!(self.route.append(heartbeat, timeout), deadline).0
         };
@@ -208,7 +208,7 @@ impl RaftNetwork<TypeConfig> for Voter {
                 Ok(AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_)) => {
                     // openraft does not accept a partial success without a log id.
                     let nothing_new = AppendEntriesResponse::PartialSuccess(prev_log_id);
-                    return prev_log_id.map(|_| nothing_new).ok_or_else(slow);
+                    return prev_log_id.map(|_| nothing_new).ok_or_else(timed_out);
                 }
                 Err(failed) => return Err(failed),
                 answer => answer,
@@ -301,8 +301,8 @@ pub async fn take(
     (from, process): (NodeId, Process),
     message: &[u8],
 ) -> Result<Vec<u8>, Failure> {
-    let (level, message) = message.split_first().ok_or_else(too_short)?;
-    network.marker.check(*level)?;
+    let (sender_version, message) = message.split_first().ok_or_else(too_short)?;
+    network.marker.check(*sender_version)?;
     let (time, message) = split_time(message)?;
     let message = codec::decode("replication message", message)?;
     if let Message::Append(request) = &message {
@@ -312,7 +312,7 @@ pub async fn take(
         }
     }
     network.memory.consult(&network.peers, from).await?;
-    // `consult` may have opened the first connection to that node, which may lead to a different process.
+    // `check_for_rollback` may have opened the first connection to that node, which may lead to a different process.
     network.peers.admit(from, process).await?;
     // A message is also a promise by its sender: a candidate has voted for itself, and a leader has its own entries.
     let (vote, last) = match &message {
@@ -320,12 +320,12 @@ pub async fn take(
         Message::Vote(request) => (&request.vote, None),
         Message::Snapshot(step) => (&step.vote, None),
     };
-    let sent = promised(vote, last);
+    let promise = promised(vote, last);
     network.check_term(vote)?;
     // Record a promise only for the sender's own voter id. (A voter can still lie about others' promises when asked.)
-    let is_own = network.peers.others().iter().any(|other| (other.id(), other.voter) == (from, sent.candidate));
+    let is_own = network.peers.others().iter().any(|other| (other.id(), other.voter) == (from, promise.candidate));
     if is_own {
-        network.memory.note(sent.candidate, sent);
+        network.memory.note(promise.candidate, promise);
     } else if matches!(message, Message::Snapshot(_)) {
         return Err(Failure::denied("only the leader may send a Raft snapshot"));
     }

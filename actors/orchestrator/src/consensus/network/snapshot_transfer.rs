@@ -91,7 +91,8 @@ pub type Sent = Result<SnapshotResponse<u64>, RPCError<u64, Member, Fatal<u64>>>
 impl Route {
     /// Sends a Raft snapshot, and records the voter's acknowledgement.
     pub async fn send_raft_snapshot(&self, vote: Vote, meta: SnapshotMeta, snapshot: &RaftSnapshot) -> Sent {
-        let lost = || Err(unreachable(&Failure::retry("the voter has lost the partly transferred Raft snapshot")));
+        let transfer_lost =
+            || Err(unreachable(&Failure::retry("the voter has lost the partly transferred Raft snapshot")));
         let finish = |voters_vote: Vote| {
             self.network.check_term(&voters_vote).map_err(|failure| unreachable(&failure))?;
             if voters_vote == vote {
@@ -99,31 +100,31 @@ impl Route {
             }
             Ok(SnapshotResponse::new(voters_vote))
         };
-        let step = |ask| Message::Snapshot(Step { vote, meta: meta.clone(), ask });
+        let step = |request| Message::Snapshot(Step { vote, meta: meta.clone(), ask: request });
 
         // Ask which parts of the ledger the voter has already.
         let mut voter_has = BTreeSet::new();
-        let mut listed = 0;
+        let mut listed_count = 0;
         loop {
-            let answer = if listed == 0 {
+            let answer = if listed_count == 0 {
                 self.await_work(&step(Ask::List(0))).await?
             } else {
-                self.ask(step(Ask::List(listed))).await?
+                self.ask(step(Ask::List(listed_count))).await?
             };
             match answer {
-                Answer::Listed(parts) if parts.is_empty() || listed >= PARTS_MAX => break,
+                Answer::Listed(parts) if parts.is_empty() || listed_count >= PARTS_MAX => break,
                 Answer::Listed(parts) => {
-                    listed += parts.len() as u64;
+                    listed_count += parts.len() as u64;
                     voter_has.extend(parts);
                 }
                 Answer::Over(voters_vote) => return finish(voters_vote),
-                Answer::Lost | Answer::Taken => return lost(),
+                Answer::Lost | Answer::Taken => return transfer_lost(),
             }
         }
 
         // Send the differences, in pieces of a fixed size.
         let mut bytes = Vec::new();
-        let mut number = 0;
+        let mut piece_number = 0;
         let mut changes = (1..).zip(snapshot.0.changes_for(voter_has)).peekable();
         while let Some((count, change)) = changes.next() {
             if let Some(change) = change {
@@ -135,17 +136,17 @@ impl Route {
             while bytes.len() >= PIECE_BYTES || (changes.peek().is_none() && !bytes.is_empty()) {
                 let rest = bytes.split_off(bytes.len().min(PIECE_BYTES));
                 let piece = Blob(std::mem::replace(&mut bytes, rest));
-                match self.ask(step(Ask::Take(number, piece))).await? {
-                    Answer::Taken => number += 1,
+                match self.ask(step(Ask::Take(piece_number, piece))).await? {
+                    Answer::Taken => piece_number += 1,
                     Answer::Over(voters_vote) => return finish(voters_vote),
-                    Answer::Listed(_) | Answer::Lost => return lost(),
+                    Answer::Listed(_) | Answer::Lost => return transfer_lost(),
                 }
             }
         }
 
         match self.await_work(&step(Ask::End)).await? {
             Answer::Over(voters_vote) => finish(voters_vote),
-            _ => lost(),
+            _ => transfer_lost(),
         }
     }
 
@@ -164,7 +165,7 @@ impl Route {
         })
     }
 
-    /// Sends one step, and retries while the voter is unreachable, up to `PIECE_TRIES` attempts.
+    /// Sends one step, and retries while the voter is unreachable, up to `PIECE_ATTEMPTS_MAX` attempts.
     async fn ask(&self, message: Message) -> Asked {
         for _ in 1..PIECE_TRIES {
             match self.send(&message, PIECE_TIMEOUT).await {
@@ -229,63 +230,63 @@ enum TransferError {
 }
 
 impl Arrivals {
-    pub fn new(images: RaftSnapshotStore, marker: VersionMarker, blocking: Arc<dyn Blocking>) -> Self {
-        Self { snapshots: images, marker, blocking, arriving: Arc::default() }
+    pub fn new(snapshots: RaftSnapshotStore, marker: VersionMarker, blocking: Arc<dyn Blocking>) -> Self {
+        Self { snapshots, marker, blocking, arriving: Arc::default() }
     }
 
     /// Discards the transfer's state, once the voter receives entries again.
     pub fn forget(&self) {
-        if let Ok(mut arriving) = self.arriving.try_lock() {
-            *arriving = None;
+        if let Ok(mut incoming) = self.arriving.try_lock() {
+            *incoming = None;
         }
     }
 
     /// Handles one step of a transfer.
     pub async fn take(&self, raft: &Raft, step: Step) -> Result<Result<Answer, Fatal<u64>>, Failure> {
-        let Step { vote, meta, ask } = step;
-        let last = meta.last_log_id;
-        let mut arriving = self.arriving.lock().await;
-        // Skip this check for `End`: openraft does not respond while it installs a snapshot.
-        if !matches!(ask, Ask::End) {
+        let Step { vote, meta, ask: request } = step;
+        let last_log_id = meta.last_log_id;
+        let mut incoming = self.arriving.lock().await;
+        // Skip this check for `Install`: openraft does not respond while it installs a snapshot.
+        if !matches!(request, Ask::End) {
             match raft.with_raft_state(|state| *state.vote_ref()).await {
-                Ok(own) if own > vote => return Ok(Ok(Answer::Over(own))),
+                Ok(own_vote) if own_vote > vote => return Ok(Ok(Answer::Over(own_vote))),
                 // Prepare nothing until the sender's heartbeat has established it as the leader.
-                Ok(own) if own != vote => {
-                    let begins = matches!(ask, Ask::List(0));
-                    return Ok(Ok(if begins { Answer::Taken } else { Answer::Lost }));
+                Ok(own_vote) if own_vote != vote => {
+                    let is_first_step = matches!(request, Ask::List(0));
+                    return Ok(Ok(if is_first_step { Answer::Taken } else { Answer::Lost }));
                 }
                 Ok(_) => {}
                 Err(error) => return Ok(Err(error)),
             }
         }
-        let is_same_transfer = |begun: &&mut Arriving| (begun.vote, begun.last) == (vote, last);
-        if matches!(ask, Ask::List(0)) {
-            let is_already_installed = raft.metrics().borrow().snapshot >= last;
+        let is_same_transfer = |transfer: &&mut Arriving| (transfer.vote, transfer.last) == (vote, last_log_id);
+        if matches!(request, Ask::List(0)) {
+            let is_already_installed = raft.metrics().borrow().snapshot >= last_log_id;
             if is_already_installed {
-                *arriving = None;
+                *incoming = None;
                 return Ok(Ok(Answer::Over(vote)));
             }
             // A new listing after the first piece restarts the transfer.
-            if arriving.as_mut().filter(is_same_transfer).is_none_or(|begun| begun.pieces > 0) {
-                *arriving = Some(self.begin(vote, last));
+            if incoming.as_mut().filter(is_same_transfer).is_none_or(|transfer| transfer.pieces > 0) {
+                *incoming = Some(self.begin(vote, last_log_id));
             }
         }
-        let Some(begun) = arriving.as_mut().filter(is_same_transfer) else { return Ok(Ok(Answer::Lost)) };
-        let answer = match ask {
-            Ask::List(from) => Ok(begun.list(from)),
-            Ask::Take(number, Blob(bytes)) => Ok(begun.read(number, bytes)),
-            Ask::End => self.end(begun, raft, meta),
+        let Some(transfer) = incoming.as_mut().filter(is_same_transfer) else { return Ok(Ok(Answer::Lost)) };
+        let answer = match request {
+            Ask::List(from) => Ok(transfer.list(from)),
+            Ask::Take(number, Blob(bytes)) => Ok(transfer.read(number, bytes)),
+            Ask::End => self.end(transfer, raft, meta),
         };
         match answer {
             // The sender will start over.
             Ok(Answer::Lost) => {
-                *arriving = None;
+                *incoming = None;
                 Ok(Ok(Answer::Lost))
             }
             Ok(answer) => Ok(Ok(answer)),
-            Err(trouble) => {
-                *arriving = None;
-                match trouble {
+            Err(install_error) => {
+                *incoming = None;
+                match install_error {
                     TransferError::Raft(error) => Ok(Err(error)),
                     TransferError::Unreadable(failure) => Err(failure),
                 }
@@ -293,42 +294,42 @@ impl Arrivals {
         }
     }
 
-    fn begin(&self, vote: Vote, last: Option<LogId>) -> Arriving {
-        let base = self.snapshots.kept().map_or_else(|| self.snapshots.empty(), |kept| kept.snapshot);
-        let listed = base.clone();
+    fn begin(&self, vote: Vote, last_log_id: Option<LogId>) -> Arriving {
+        let base = self.snapshots.kept().map_or_else(|| self.snapshots.empty(), |saved| saved.snapshot);
+        let to_hash = base.clone();
         let blocking = self.blocking.clone();
-        let mut lists = JoinSet::new();
-        lists.spawn(async move { run_blocking(&*blocking, move || listed.0.fingerprints().collect()).await });
-        let rest = Vec::new();
+        let mut hashing = JoinSet::new();
+        hashing.spawn(async move { run_blocking(&*blocking, move || to_hash.0.fingerprints().collect()).await });
+        let undecoded = Vec::new();
         let changes = Changes::default();
-        Arriving { vote, last, base, work: Work::Lists(lists), pieces: 0, rest, changes }
+        Arriving { vote, last: last_log_id, base, work: Work::Lists(hashing), pieces: 0, rest: undecoded, changes }
     }
 
     /// Starts the installation, or polls its progress.
-    fn end(&self, begun: &mut Arriving, raft: &Raft, meta: SnapshotMeta) -> Result<Answer, TransferError> {
-        let vote = begun.vote;
-        match &mut begun.work {
-            Work::Done(own) => Ok(Answer::Over(*own)),
-            Work::Ends(ends) => match ends.try_join_next() {
+    fn end(&self, transfer: &mut Arriving, raft: &Raft, meta: SnapshotMeta) -> Result<Answer, TransferError> {
+        let vote = transfer.vote;
+        match &mut transfer.work {
+            Work::Done(own_vote) => Ok(Answer::Over(*own_vote)),
+            Work::Ends(installing) => match installing.try_join_next() {
                 None => Ok(Answer::Taken),
-                Some(Ok(taken)) => {
-                    let own = taken?.vote;
-                    begun.work = Work::Done(own);
-                    begun.base = self.snapshots.empty();
-                    Ok(Answer::Over(own))
+                Some(Ok(response)) => {
+                    let own_vote = response?.vote;
+                    transfer.work = Work::Done(own_vote);
+                    transfer.base = self.snapshots.empty();
+                    Ok(Answer::Over(own_vote))
                 }
                 Some(Err(_)) => Err(TransferError::Raft(Fatal::Panicked)),
             },
-            Work::Lists(_) | Work::Takes(_) if !begun.changes.are_complete() => Ok(Answer::Lost),
+            Work::Lists(_) | Work::Takes(_) if !transfer.changes.are_complete() => Ok(Answer::Lost),
             Work::Lists(_) | Work::Takes(_) => {
-                let changes = std::mem::take(&mut begun.changes);
-                let base = begun.base.clone();
+                let changes = std::mem::take(&mut transfer.changes);
+                let base = transfer.base.clone();
                 let empty = self.snapshots.empty();
                 let blocking = self.blocking.clone();
                 let raft = raft.clone();
                 let marker = self.marker.clone();
-                let mut ends = JoinSet::new();
-                ends.spawn(async move {
+                let mut installing = JoinSet::new();
+                installing.spawn(async move {
                     let apply_changes = move || base.0.changed_by(changes, Ledger::clone(&empty.0));
                     let ledger = run_blocking(&*blocking, apply_changes).await;
                     let ledger =
@@ -337,7 +338,7 @@ impl Arrivals {
                     let snapshot = Snapshot { meta, snapshot: Box::new(RaftSnapshot(Arc::new(ledger))) };
                     raft.install_full_snapshot(vote, snapshot).await.map_err(TransferError::Raft)
                 });
-                begun.work = Work::Ends(ends);
+                transfer.work = Work::Ends(installing);
                 Ok(Answer::Taken)
             }
         }
@@ -345,10 +346,11 @@ impl Arrivals {
 }
 
 impl Arriving {
-    /// Returns a page of the base's part hashes from the offset `from`, or `Taken` while they are still being computed.
+    /// Returns a page of the base's part hashes from the offset `from`, or `Accepted` while they are still being
+    /// computed.
     fn list(&mut self, from: u64) -> Answer {
-        if let Work::Lists(lists) = &mut self.work {
-            match lists.try_join_next() {
+        if let Work::Lists(hashing) = &mut self.work {
+            match hashing.try_join_next() {
                 Some(Ok(hashes)) => self.work = Work::Takes(hashes),
                 Some(Err(_)) => return Answer::Lost,
                 None => return Answer::Taken,

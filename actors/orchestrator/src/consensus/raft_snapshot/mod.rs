@@ -75,39 +75,40 @@ impl RaftSnapshotStore {
     pub async fn open(env: &Env, versions: ClusterVersions, empty: Ledger) -> Result<(Self, Option<Kept>), Failure> {
         let database = Db::open(env, DATABASE).await?;
         // Both tables exist from the start, so that readers never meet a missing one.
-        let make = |transaction: &WriteTransaction| {
+        let create_tables = |transaction: &WriteTransaction| {
             transaction.open_table(PARTS)?;
             transaction.open_table(META)?;
             Ok(())
         };
-        database.write(Durability::Immediate, make).await.map_err(|error| database.failure(&error))?;
-        let level = database
+        database.write(Durability::Immediate, create_tables).await.map_err(|error| database.failure(&error))?;
+        let version = database
             .read(|transaction| meta(transaction, CLUSTER_VERSION))
             .map_err(|error| database.failure(&error))?;
-        VersionMarker::new(versions, level.unwrap_or(cluster_version::FIRST), &env.disk.location())?;
+        VersionMarker::new(versions, version.unwrap_or(cluster_version::FIRST), &env.disk.location())?;
         let reading = database.clone();
         let ledger = empty.clone();
-        let kept = run_blocking(&*env.blocking, move || reading.read(|transaction| read(transaction, ledger))).await;
-        let kept = kept.map_err(|error| database.failure(&error))?;
-        let written = Arc::new(Mutex::new(kept.as_ref().map(|kept| kept.snapshot.clone())));
-        let images = Self { database, empty: RaftSnapshot(Arc::new(empty)), kept: Shared::new(kept.clone()), written };
-        Ok((images, kept))
+        let saved = run_blocking(&*env.blocking, move || reading.read(|transaction| read(transaction, ledger))).await;
+        let saved = saved.map_err(|error| database.failure(&error))?;
+        let on_disk = Arc::new(Mutex::new(saved.as_ref().map(|saved| saved.snapshot.clone())));
+        let store =
+            Self { database, empty: RaftSnapshot(Arc::new(empty)), kept: Shared::new(saved.clone()), written: on_disk };
+        Ok((store, saved))
     }
 
     /// Durably saves a snapshot as the current one. Returns false, without saving, if the current one is newer.
     pub async fn keep(&self, new: Kept) -> Io<bool> {
         // A received snapshot and a locally built one may be ready at the same time.
-        let mut written = self.written.lock().await;
-        if self.kept.read().as_ref().is_some_and(|kept| kept.last() > new.last()) {
+        let mut on_disk = self.written.lock().await;
+        if self.kept.read().as_ref().is_some_and(|current| current.last() > new.last()) {
             return Ok(false);
         }
-        let before = written.take();
+        let before = on_disk.take();
         let next = new.clone();
         self.database
             .write(Durability::Immediate, move |transaction| write(transaction, before.as_ref(), &next))
             .await?;
-        *written = Some(new.snapshot.clone());
-        self.kept.write(|kept| *kept = Some(new));
+        *on_disk = Some(new.snapshot.clone());
+        self.kept.write(|current| *current = Some(new));
         Ok(true)
     }
 
@@ -128,16 +129,12 @@ impl RaftSnapshotStore {
 }
 
 /// Writes the parts that differ from `before`, or all parts without it.
-fn write(
-    transaction: &WriteTransaction,
-    before: Option<&RaftSnapshot>,
-    Kept { meta, snapshot: image }: &Kept,
-) -> Io<()> {
+fn write(transaction: &WriteTransaction, before: Option<&RaftSnapshot>, Kept { meta, snapshot }: &Kept) -> Io<()> {
     if before.is_none() {
         transaction.delete_table(PARTS)?;
     }
     let mut parts = transaction.open_table(PARTS)?;
-    for (key, bytes) in image.0.changed_since(before.map(|before| &*before.0)) {
+    for (key, bytes) in snapshot.0.changed_since(before.map(|before| &*before.0)) {
         let key = codec::encode(&key);
         match bytes {
             Some(bytes) => _ = parts.insert(key.as_slice(), bytes.as_slice())?,
@@ -145,7 +142,7 @@ fn write(
         }
     }
     let mut table = transaction.open_table(META)?;
-    table.insert(CLUSTER_VERSION, codec::encode(&image.0.cluster_version()).as_slice())?;
+    table.insert(CLUSTER_VERSION, codec::encode(&snapshot.0.cluster_version()).as_slice())?;
     table.insert(POSITION, codec::encode(meta).as_slice())?;
     Ok(())
 }

@@ -68,11 +68,12 @@ pub async fn check_objects(store: &DomainStore, objects: Vec<ExpectedObject>) ->
             },
         }
     });
-    let found: Vec<Result<Option<Suspect>, Failure>> = checks.buffer_unordered(CHECKS_IN_FLIGHT).try_collect().await?;
+    let results: Vec<Result<Option<Suspect>, Failure>> =
+        checks.buffer_unordered(CHECKS_IN_FLIGHT).try_collect().await?;
 
     let mut checked = CheckResult { bad: Vec::new(), inconclusive: None };
-    for found in found {
-        match found {
+    for result in results {
+        match result {
             Ok(suspect) => checked.bad.extend(suspect),
             Err(failure) => checked.inconclusive = Some(failure),
         }

@@ -83,10 +83,10 @@ pub async fn check_shared(
         return Ok(());
     }
     if prefetched.is_crowded
-        && let Some(last) = history.checked_at
+        && let Some(last_check) = history.checked_at
     {
         let clock = &context.env.clock;
-        clock.sleep((last + CROWDED_INTERVAL).saturating_sub(clock.monotonic())).await;
+        clock.sleep((last_check + CROWDED_INTERVAL).saturating_sub(clock.monotonic())).await;
     }
 
     let began = prefetched.began().unwrap_or_else(|| context.env.clock.monotonic());
@@ -96,8 +96,8 @@ pub async fn check_shared(
     let mut newest: Vec<ExpectedObject> =
         newest_commits(context, &store).into_iter().map(ExpectedObject::from).collect();
     newest.extend(segments_and_packs(&store, newest_published(&store, None), prefetched).await?);
-    let published = || names(store.published(Option::is_none));
-    check_newest(&store, newest, prefetched, history, None, &published).await?;
+    let shared_segments = || names(store.published(Option::is_none));
+    check_newest(&store, newest, prefetched, history, None, &shared_segments).await?;
 
     history.checked_at = Some(began);
     Ok(())
@@ -118,15 +118,15 @@ pub async fn check_own(
 
     let mut newest = segments_and_packs(&store, newest_published(&store, Some(client)), prefetched).await?;
     // Ignore the lengths in the client's own segments, which are unverified.
-    let own = segments_and_packs(&store, segments, prefetched).await?;
-    newest.extend(own.into_iter().map(|expected| ExpectedObject { len: None, ..expected }));
+    let own_objects = segments_and_packs(&store, segments, prefetched).await?;
+    newest.extend(own_objects.into_iter().map(|expected| ExpectedObject { len: None, ..expected }));
     newest.extend(commits.into_iter().map(ExpectedObject::from));
 
-    let private = || {
+    let private_segments = || {
         let published = store.published(|scope| *scope == Some(client));
         names(published).into_iter().chain(store.own_segments(&client)).collect()
     };
-    check_newest(&store, newest, prefetched, history, Some(ClientClaim { client, charge }), &private).await
+    check_newest(&store, newest, prefetched, history, Some(ClientClaim { client, charge }), &private_segments).await
 }
 
 /// Marks a check as based on one client's unverified claims.

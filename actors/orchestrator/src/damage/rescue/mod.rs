@@ -104,10 +104,10 @@ pub async fn rescue(
 
     // The key of a lost table is unknown, and every recovery kit has the oldest one.
     let key = store.index.iter().last().unwrap_or(store.index.newest()).number;
-    for some in without_table.chunks(PACKS_PER_SCAN) {
-        let names: Vec<ObjectName> = some.iter().map(|(name, _)| *name).collect();
+    for batch in without_table.chunks(PACKS_PER_SCAN) {
+        let names: Vec<ObjectName> = batch.iter().map(|(name, _)| *name).collect();
         let mut indexed = indexed_rows(&store, &names).await?;
-        for (name, len) in some.iter().copied() {
+        for (name, len) in batch.iter().copied() {
             // Its rows may still await publication.
             let Some(rows) = indexed.remove(&name) else {
                 is_complete = false;
@@ -143,11 +143,11 @@ async fn indexed_rows(store: &DomainStore, packs: &[ObjectName]) -> Result<BTree
 /// Copies the intact chunks that have no other usable location into a new pack, and publishes it. Returns whether the
 /// storage answered every read, so that another attempt would find nothing more.
 async fn rescue_pack(context: &Context, store: &DomainStore, source: Source) -> Result<bool, Failure> {
-    let Source { name, len, key, mut rows } = source;
+    let Source { name, len, key: key_number, mut rows } = source;
     let usable = lookup::usable_by_all(store, rows.iter().map(|row| row.id).collect()).await?;
     let usable: BTreeSet<ChunkId> = usable.into_iter().map(|location| location.id).collect();
     rows.retain(|row| !usable.contains(&row.id));
-    let wanted = rows.len();
+    let wanted_count = rows.len();
     let IntactChunks { chunks, is_complete } = read_intact(store, (name, len), rows).await?;
     if chunks.is_empty() {
         return Ok(is_complete);
@@ -155,7 +155,7 @@ async fn rescue_pack(context: &Context, store: &DomainStore, source: Source) -> 
 
     // A temporary fault must not double the data (I16).
     let pack = store.pack(name);
-    if chunks.len() == wanted && matches!(store.judge(pack).await, Ok(None)) {
+    if chunks.len() == wanted_count && matches!(store.judge(pack).await, Ok(None)) {
         return store.clear_suspect(&[pack]).await.map(|()| true);
     }
 
@@ -167,10 +167,10 @@ async fn rescue_pack(context: &Context, store: &DomainStore, source: Source) -> 
     let _publishing = context.publishing.lock().await;
     // Under an earlier claim, the same chunks could get the name of a pack that is damaged by now.
     let publisher = Publisher::with_new_claim(context, store.repository, store.domain).await?;
-    let Some((_, locations)) = store_pack(&publisher, publisher.claim, writer, key).await? else {
+    let Some((_, locations)) = store_pack(&publisher, publisher.claim, writer, key_number).await? else {
         return Err(Failure::retry("the storage is full"));
     };
     publish_rows(&publisher, None, locations).await?;
-    tracing::warn!(%pack, rescued, lost = wanted - rescued, "copied the intact chunks out of a damaged pack");
+    tracing::warn!(%pack, rescued, lost = wanted_count - rescued, "copied the intact chunks out of a damaged pack");
     Ok(is_complete)
 }

@@ -60,13 +60,16 @@ const NOTICE_MAX: usize = 1000;
 pub struct Seen(Arc<Mutex<reminders::State>>);
 
 /// Runs the task.
-pub async fn run(context: Context, seen: Seen) {
+pub async fn run(context: Context, reminder_state: Seen) {
     let judge = Judge::new(context.health.summaries.clone());
-    let mut watch = Watch { context, judge, backlogs: Vec::new(), outages: Outages::default() };
-    let mut seen = seen.0.lock().await;
+    let mut task = Watch { context, judge, backlogs: Vec::new(), outages: Outages::default() };
+    let mut reminder_state = reminder_state.0.lock().await;
     loop {
-        let rest = watch.round(&mut seen).await.inspect_err(|failure| tracing::warn!(%failure, "cannot update alerts"));
-        rounds::wait(&*watch.context.env.clock, rest.unwrap_or_default().max(INTERVAL)).await;
+        let delay = task
+            .round(&mut reminder_state)
+            .await
+            .inspect_err(|failure| tracing::warn!(%failure, "cannot update alerts"));
+        rounds::wait(&*task.context.env.clock, delay.unwrap_or_default().max(INTERVAL)).await;
     }
 }
 
@@ -106,17 +109,17 @@ fn unowned(about: String, issue: HealthIssue) -> Condition {
 
 impl Watch {
     /// Runs one round, and returns the delay before the next.
-    async fn round(&mut self, seen: &mut reminders::State) -> Result<Duration, Failure> {
+    async fn round(&mut self, reminder_state: &mut reminders::State) -> Result<Duration, Failure> {
         let context = self.context.clone();
         let is_enabled = self.are_alerts_enabled();
         // These alerts question the ledger, so they must not depend on it.
-        self.alert_on_forgery(seen).await;
-        self.report_integrity_issue(seen).await;
+        self.alert_on_forgery(reminder_state).await;
+        self.report_integrity_issue(reminder_state).await;
         // A leader that has lost all peers still considers itself the leader.
         if !is_enabled || !context.log.leads() || context.log.sync().await.is_err() {
             context.unreached.write(Vec::clear);
             if is_enabled {
-                self.remind(seen).await;
+                self.remind(reminder_state).await;
             }
             return Ok(Duration::ZERO);
         }
@@ -126,11 +129,11 @@ impl Watch {
         let took = context.env.clock.monotonic() - began;
         self.commit(&changes).await?;
         self.deliver().await;
-        self.end_reminders(seen).await;
+        self.end_reminders(reminder_state).await;
 
         let clients = context.log.ledger().read().enrollments().len() as u32;
-        let pause_for_fleet = (REST_PER_CLIENT * clients).min(FLEET_REST_MAX);
-        Ok(pause_for_fleet.max(took * REST_FACTOR))
+        let delay_for_fleet = (REST_PER_CLIENT * clients).min(FLEET_REST_MAX);
+        Ok(delay_for_fleet.max(took * REST_FACTOR))
     }
 
     /// Whether there is a target or an open alert, and the ledger is ready to record alerts.
@@ -152,10 +155,11 @@ impl Watch {
         match self.context.log.time() {
             Some(now) => {
                 let mut outages = std::mem::take(&mut self.outages);
-                self.each_client(now, |(records, ledger), case, health| {
-                    let opening = outages.opening((records, ledger), case.enrollment, &health, &conditions, now);
+                self.each_client(now, |(records, ledger), judged_client, health| {
+                    let opening =
+                        outages.opening((records, ledger), judged_client.enrollment, &health, &conditions, now);
                     for issue in health.issues.into_iter().filter(|issue| !is_of_storage(issue)) {
-                        let condition = case.condition(records, issue);
+                        let condition = judged_client.condition(records, issue);
                         let is_routed = || records.targets().any(|(to, _)| alerts::is_routed_to(to, &condition));
                         if condition.issue.severity > Severity::Info || is_routed() {
                             of_clients.push((condition, opening));
@@ -178,8 +182,8 @@ impl Watch {
         alerts::changes(&ledger, &records, by_key, &unknown, now)
     }
 
-    /// Calls `judged` with the health of each client. It releases the locks after every `AT_ONCE` clients.
-    async fn each_client(&mut self, now: UnixMillis, mut judged: impl FnMut((&RecordSet, &Ledger), Case<'_>, Health)) {
+    /// Calls `visit` with the health of each client. It releases the locks after every `CLIENTS_PER_LOCK` clients.
+    async fn each_client(&mut self, now: UnixMillis, mut visit: impl FnMut((&RecordSet, &Ledger), Case<'_>, Health)) {
         let mut after = None;
         self.judge.tidy();
         self.judge.observe(observed(&self.context));
@@ -194,8 +198,9 @@ impl Watch {
                         let tags = std::mem::take(&mut health.tags);
                         let joined = ledger.corrected(enrollment.at);
                         let newest = ledger.snapshot_newest(&enrollment.client).map(|newest| newest.commit.lease);
-                        let case = Case { enrollment, joined, newest, tags, jobs: health.jobs(), terms: &terms };
-                        judged((&records, &ledger), case, health);
+                        let judged_client =
+                            Case { enrollment, joined, newest, tags, jobs: health.jobs(), terms: &terms };
+                        visit((&records, &ledger), judged_client, health);
                     }
                 }
             }
@@ -252,8 +257,8 @@ impl Watch {
     }
 
     async fn commit(&self, changes: &[AlertChange]) -> Result<(), Failure> {
-        for some in changes.chunks(limits::ALERT_CHANGES_MAX) {
-            self.context.log.propose(Command::UpdateAlerts { changes: some.to_vec() }).await?;
+        for batch in changes.chunks(limits::ALERT_CHANGES_MAX) {
+            self.context.log.propose(Command::UpdateAlerts { changes: batch.to_vec() }).await?;
         }
         Ok(())
     }
@@ -261,39 +266,39 @@ impl Watch {
     /// Delivers pending alerts to all targets concurrently.
     async fn deliver(&mut self) {
         let mut before = std::mem::take(&mut self.backlogs);
-        let mut backlogs = Vec::new();
+        let mut deliveries = Vec::new();
         for (target, _) in self.targets() {
-            let known = before.iter().position(|backlog| backlog.target == target);
-            backlogs.push(known.map_or_else(|| Backlog::new(target), |at| before.swap_remove(at)));
+            let position = before.iter().position(|delivery| delivery.target == target);
+            deliveries.push(position.map_or_else(|| Backlog::new(target), |at| before.swap_remove(at)));
         }
         // Withhold heartbeats while alerts have been undeliverable for minutes. Their absence is the only signal left.
-        let is_well = !backlogs.iter().any(Backlog::is_stuck);
-        let served = backlogs.iter_mut().filter(|backlog| is_well || !backlog.is_heartbeat());
-        join_all(served.map(|backlog| self.attempt(backlog))).await;
+        let may_send_heartbeats = !deliveries.iter().any(Backlog::is_stuck);
+        let served = deliveries.iter_mut().filter(|delivery| may_send_heartbeats || !delivery.is_heartbeat());
+        join_all(served.map(|delivery| self.attempt(delivery))).await;
 
-        let failing = backlogs.iter().filter(|backlog| backlog.is_failing());
-        let mut names: Vec<String> = failing.map(|backlog| backlog.target.name.clone()).collect();
+        let failing = deliveries.iter().filter(|delivery| delivery.is_failing());
+        let mut names: Vec<String> = failing.map(|delivery| delivery.target.name.clone()).collect();
         names.sort();
         self.context.unreached.write(|unreached| *unreached = names);
-        self.backlogs = backlogs;
+        self.backlogs = deliveries;
     }
 
     /// Sends a target's next message, if one is due.
-    async fn attempt(&self, backlog: &mut Backlog) {
+    async fn attempt(&self, delivery: &mut Backlog) {
         let clock = &self.context.env.clock;
         let began = clock.monotonic();
-        let mut owed = self.next_message(backlog);
-        if !backlog.is_due(&owed, began) {
+        let mut owed = self.next_message(delivery);
+        if !delivery.is_due(&owed, began) {
             return;
         }
         owed.sort_by_key(|alert| (alert.over.is_some(), std::cmp::Reverse(alert.condition.issue.severity)));
-        let is_idle = owed.is_empty() && !backlog.is_heartbeat();
-        let sent = if is_idle { Ok(()) } else { self.notify(&backlog.target, &owed).await };
+        let is_idle = owed.is_empty() && !delivery.is_heartbeat();
+        let sent = if is_idle { Ok(()) } else { self.notify(&delivery.target, &owed).await };
         match sent {
-            Ok(()) => backlog.succeeded(began),
+            Ok(()) => delivery.succeeded(began),
             Err(why) => {
-                tracing::warn!(to = backlog.target.name, %why, "cannot deliver an alert; will retry");
-                backlog.failed(&owed, &why, clock.monotonic());
+                tracing::warn!(to = delivery.target.name, %why, "cannot deliver an alert; will retry");
+                delivery.failed(&owed, &why, clock.monotonic());
             }
         }
     }

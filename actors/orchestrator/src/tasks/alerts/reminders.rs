@@ -73,16 +73,16 @@ impl Watch {
         state.of_itself.note(own_conditions, 0, (began, context.now()));
         self.send_reminders(&mut state.of_itself, |_| true).await;
 
-        let mut pause = INTERVAL;
+        let mut delay = INTERVAL;
         if let Some(time) = time {
             let (conditions, took) = self.critical_conditions(&mut state.sightings, time).await;
             state.of_clients.note(conditions, rank, (began, time));
             state.of_clients.adopt_ids(&context.log.ledger().read());
             let should_send = |alert: &Alert| !context.records.set().read().holds_back(alert, time);
             self.send_reminders(&mut state.of_clients, should_send).await;
-            pause = pause.max(took * REST_FACTOR);
+            delay = delay.max(took * REST_FACTOR);
         }
-        state.next_check = context.env.clock.monotonic() + pause;
+        state.next_check = context.env.clock.monotonic() + delay;
     }
 
     /// Ends reminders on a leader, which is not isolated and sends the regular alerts.
@@ -107,16 +107,16 @@ impl Watch {
         // These two kinds of condition may end when the client's newest commit is read.
         let mut unfounded = Vec::new();
         let mut unseen = Vec::new();
-        self.each_client(time, |(records, ledger), case, health| {
+        self.each_client(time, |(records, ledger), judged_client, health| {
             // A follower cannot tell whether the alert of an outage was sent, but it can verify a pause.
-            let is_paused = is_paused_by_admin((records, ledger), case.enrollment, &health, time);
-            let client = case.enrollment.client;
+            let is_paused = is_paused_by_admin((records, ledger), judged_client.enrollment, &health, time);
+            let client = judged_client.enrollment.client;
             let delay = Reminders::wait(health.overdue_secs);
             let overdue = health.overdue_secs.map(Duration::from_secs);
-            let delayed = |issue| (case.condition(records, issue), delay);
+            let delayed = |issue| (judged_client.condition(records, issue), delay);
 
             let sighting = sightings.entry(client).or_insert(Sighting::new(began));
-            let read_at = sighting.due(case.newest, overdue, delay);
+            let read_at = sighting.due(judged_client.newest, overdue, delay);
             if read_at <= began {
                 due_reads.push((read_at, client));
             }
@@ -137,7 +137,7 @@ impl Watch {
                     conditions.push(delayed(issue));
                 }
             }
-            let is_postdated = health.newest.unwrap_or(case.joined).since(time) > limits::CLOCKS_APART_MS_MAX;
+            let is_postdated = health.newest.unwrap_or(judged_client.joined).since(time) > limits::CLOCKS_APART_MS_MAX;
             if is_postdated {
                 conditions.push(delayed(issues::unfounded()));
             }

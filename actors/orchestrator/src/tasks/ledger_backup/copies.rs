@@ -47,13 +47,13 @@ impl CopyTargets {
                 self.idle.insert(copy, target);
             }
         }
-        let mut known = BTreeSet::new();
+        let mut all_copies = BTreeSet::new();
         for storage in context.records.set().read().storages() {
-            known.extend(storage.copies().iter().map(|copy| (storage.repository, copy.slot)));
+            all_copies.extend(storage.copies().iter().map(|copy| (storage.repository, copy.slot)));
         }
-        self.idle.retain(|copy, _| known.contains(copy));
+        self.idle.retain(|copy, _| all_copies.contains(copy));
         let mut due = Vec::new();
-        for copy in known.into_iter().filter(|copy| !self.busy.contains_key(copy)) {
+        for copy in all_copies.into_iter().filter(|copy| !self.busy.contains_key(copy)) {
             let target = self.idle.entry(copy).or_default();
             if let Some(last) = &mut target.last {
                 last.written.free_ledger_if_ended(now);
@@ -76,9 +76,9 @@ impl CopyTargets {
         let context = context.clone();
         let content = content.clone();
         let task = self.tasks.spawn(async move {
-            if let Err(Failed { why, bytes }) = Box::pin(write(&context, copy, &mut target, &content)).await {
+            if let Err(Failed { why: reason, bytes }) = Box::pin(write(&context, copy, &mut target, &content)).await {
                 target.retry_at = context.env.clock.monotonic() + RETRY_DELAY.max(time_for(bytes));
-                publish(&context, copy, CopyBackup::Failed(why.text));
+                publish(&context, copy, CopyBackup::Failed(reason.text));
             }
             (copy, target)
         });
@@ -90,9 +90,9 @@ async fn write(context: &Context, copy: CopyKey, target: &mut BackupTarget, cont
     let began = context.env.clock.monotonic();
     let store = open(context, copy).await.map_err(|failure| failure.message)?;
     let before = target.last.as_ref().map(|last| &last.written);
-    let written = writing::write(&context.env, &*store, &copy.0, content, before).await?;
-    let head = written.head;
-    target.last = Some(Newest { fingerprint: content.fingerprint, began, written });
+    let chain = writing::write(&context.env, &*store, &copy.0, content, before).await?;
+    let head = chain.head;
+    target.last = Some(Newest { fingerprint: content.fingerprint, began, written: chain });
     target.retry_at = Duration::ZERO;
     // Old backups are removed first, because a disk may be unplugged as soon as its round has ended.
     target.heads.delete_old(&context.env, &*store, &content.head.cluster, &head).await;

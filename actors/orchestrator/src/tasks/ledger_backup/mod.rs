@@ -54,11 +54,11 @@ pub fn report() -> (watch::Sender<Option<BackupStatus>>, Report) {
 }
 
 /// Runs the task.
-pub async fn run(context: Context, report: watch::Sender<Option<BackupStatus>>) {
-    let mut job = BackupJob::new(context, report);
+pub async fn run(context: Context, status: watch::Sender<Option<BackupStatus>>) {
+    let mut task = BackupJob::new(context, status);
     loop {
-        let pause = job.round().await;
-        rounds::wait(&*job.context.env.clock, pause).await;
+        let delay = task.round().await;
+        rounds::wait(&*task.context.env.clock, delay).await;
     }
 }
 
@@ -108,23 +108,23 @@ enum TaskResult {
 
 impl BackupTarget {
     fn last(&self, now: Duration) -> Option<Last> {
-        let Newest { fingerprint, began, written } = self.last.as_ref()?;
-        Some(Last { of: *fingerprint, age: now.saturating_sub(*began), bytes: written.bytes_awaited() })
+        let Newest { fingerprint, began, written: chain } = self.last.as_ref()?;
+        Some(Last { of: *fingerprint, age: now.saturating_sub(*began), bytes: chain.bytes_awaited() })
     }
 
     async fn write(mut self, context: &Context, storage: &RepositoryId, content: &Content) -> (Self, TaskResult) {
         let began = context.env.clock.monotonic();
         let before = self.last.as_ref().map(|last| &last.written);
-        let written = match context.secrets.store(storage) {
+        let chain = match context.secrets.store(storage) {
             Ok(store) => writing::write(&context.env, &*store, storage, content, before).await,
             Err(failure) => Err(failure.message.into()),
         };
-        match written {
-            Ok(written) => {
+        match chain {
+            Ok(chain) => {
                 let Head { at, applied, clients, snapshots, .. } = content.head;
-                tracing::debug!(applied, bytes = written.bytes, "backed up the ledger");
-                context.health.ledger_volumes.write(|volumes| *volumes = written.full_volumes);
-                self.last = Some(Newest { fingerprint: content.fingerprint, began, written });
+                tracing::debug!(applied, bytes = chain.bytes, "backed up the ledger");
+                context.health.ledger_volumes.write(|volumes| *volumes = chain.full_volumes);
+                self.last = Some(Newest { fingerprint: content.fingerprint, began, written: chain });
                 let backup = LedgerBackup { at, applied, clients, snapshots };
                 (self, TaskResult::Written(backup, content.fingerprint.records))
             }
@@ -134,10 +134,10 @@ impl BackupTarget {
 }
 
 impl BackupJob {
-    fn new(context: Context, report: watch::Sender<Option<BackupStatus>>) -> Self {
+    fn new(context: Context, status: watch::Sender<Option<BackupStatus>>) -> Self {
         Self {
             context,
-            report,
+            report: status,
             targets: BTreeMap::new(),
             tasks: JoinSet::new(),
             busy: BTreeMap::new(),
@@ -166,10 +166,10 @@ impl BackupJob {
         for last in self.targets.values_mut().filter_map(|target| target.last.as_mut()) {
             last.written.free_ledger_if_ended(now);
         }
-        let pause = self.begin_due_backups(now);
+        let delay = self.begin_due_backups(now);
         self.publish_status(now);
         self.record_in_ledger();
-        pause
+        delay
     }
 
     /// Returns the delay before the next round, which is longer while a secret is missing.
@@ -207,17 +207,17 @@ impl BackupJob {
 
     /// Adds the storages that are new, and drops the state of those that were removed.
     fn update_targets(&mut self) {
-        let known: BTreeSet<RepositoryId> =
+        let current: BTreeSet<RepositoryId> =
             self.context.records.set().read().storages().map(|storage| storage.repository).collect();
-        for storage in &known {
+        for storage in &current {
             let is_busy = self.busy.values().any(|busy| busy == storage);
             if !is_busy {
                 self.targets.entry(*storage).or_default();
             }
         }
-        self.targets.retain(|storage, _| known.contains(storage));
-        self.newest.retain(|storage, _| known.contains(storage));
-        self.failures.retain(|about, _| about.is_none_or(|storage| known.contains(&storage)));
+        self.targets.retain(|storage, _| current.contains(storage));
+        self.newest.retain(|storage, _| current.contains(storage));
+        self.failures.retain(|about, _| about.is_none_or(|storage| current.contains(&storage)));
         self.retry_changed_storages();
     }
 
@@ -273,11 +273,11 @@ impl BackupJob {
         let now = self.context.env.clock.monotonic();
         match result {
             TaskResult::CleanedUp => {}
-            TaskResult::Failed(Failed { why, bytes }) => {
+            TaskResult::Failed(Failed { why: reason, bytes }) => {
                 // Retry sooner while there is no backup at all, or while `status` would call the storage full.
-                let delay = if self.newest.is_empty() || why.is_full { SHORT_RETRY_DELAY } else { RETRY_DELAY };
+                let delay = if self.newest.is_empty() || reason.is_full { SHORT_RETRY_DELAY } else { RETRY_DELAY };
                 target.retry_at = now + delay.max(time_for(bytes));
-                self.set_failure(Some(storage), Some(why), now);
+                self.set_failure(Some(storage), Some(reason), now);
             }
             TaskResult::Written(backup, records) => {
                 self.newest.insert(storage, (backup, records));
@@ -371,14 +371,14 @@ impl BackupJob {
 
     /// The shared secrets that this node can decrypt, and an error message for the rest.
     fn secrets(&self, records: &RecordSet) -> (BTreeMap<SecretId, Committed>, Option<String>) {
-        let mut found = BTreeMap::new();
+        let mut decrypted = BTreeMap::new();
         let mut missing = Vec::new();
         for id in records.secrets() {
             match self.context.secrets.find(records, &id) {
-                Ok(secret) => _ = found.insert(id, secret),
+                Ok(secret) => _ = decrypted.insert(id, secret),
                 Err(failure) => missing.push(failure.message),
             }
         }
-        (found, (!missing.is_empty()).then(|| missing.join("; ")))
+        (decrypted, (!missing.is_empty()).then(|| missing.join("; ")))
     }
 }

@@ -126,8 +126,8 @@ impl From<StoreError> for Reason {
 }
 
 impl From<String> for Failed {
-    fn from(why: String) -> Self {
-        Self { why: why.into(), bytes: 0 }
+    fn from(reason: String) -> Self {
+        Self { why: reason.into(), bytes: 0 }
     }
 }
 
@@ -219,7 +219,7 @@ impl Written {
 async fn has_object(env: &Env, store: &dyn ObjectStore, directory: &str, name: &ObjectName, len: u64) -> Option<bool> {
     for _ in 0..CHECK_ATTEMPTS_MAX {
         match tokio::time::timeout(TIMEOUT, store.head(&format!("{directory}/{name}"))).await {
-            Ok(Ok(found)) => return Some(found == len),
+            Ok(Ok(stored_len)) => return Some(stored_len == len),
             Ok(Err(StoreError::NotFound { .. })) => return Some(false),
             _ => env.clock.sleep(PAUSE).await,
         }
@@ -251,23 +251,23 @@ pub async fn write(
 
     let mut volumes = base.map(|before| before.volumes.clone()).unwrap_or_default();
     let old_count = volumes.len();
-    if let Err(why) = put_changes(env, store, content, base, &mut volumes).await {
+    if let Err(reason) = put_changes(env, store, content, base, &mut volumes).await {
         // No head references the new volumes, so cleanup would never find them.
         delete_volumes(store, &volumes[old_count..]).await;
-        return Err(Failed { why, bytes: total_len(&volumes[old_count..]) });
+        return Err(Failed { why: reason, bytes: total_len(&volumes[old_count..]) });
     }
     let new_volumes = &volumes[old_count..];
     let bytes = total_len(new_volumes);
 
     let head = Head { volumes: volumes.iter().map(|(name, _)| *name).collect(), ..content.head.clone() };
-    let sealed = Bytes::from(head.seal(&content.author));
+    let encrypted = Bytes::from(head.seal(&content.author));
     // Keep the volumes if this fails, because the head may have been stored anyway.
-    let head = put(env, store, HEADS, &head, &sealed).await.map_err(|why| Failed { why, bytes })?;
+    let head = put(env, store, HEADS, &head, &encrypted).await.map_err(|reason| Failed { why: reason, bytes })?;
 
-    if !has_backup(env, store, &head, sealed.len() as u64, new_volumes).await {
-        let why = "it accepted a ledger backup, but parts of it could not be found afterwards: the storage loses \
+    if !has_backup(env, store, &head, encrypted.len() as u64, new_volumes).await {
+        let reason = "it accepted a ledger backup, but parts of it could not be found afterwards: the storage loses \
                    objects, or was too busy to respond";
-        return Err(Failed { why: why.to_owned().into(), bytes });
+        return Err(Failed { why: reason.to_owned().into(), bytes });
     }
 
     // The secrets in earlier volumes remain part of the backup.
@@ -353,11 +353,11 @@ async fn put_changes(
                 limits::LEDGER_VOLUMES_MAX
             )));
         }
-        let sealed = encrypt(env, content.root, std::mem::take(&mut volume)).await?;
+        let encrypted = encrypt(env, content.root, std::mem::take(&mut volume)).await?;
         bytes = 0;
         // List it before the upload, so that it is cleaned up even if the outcome is unknown.
-        volumes.push((object_name(&content.head, &sealed), sealed.len() as u64));
-        put(env, store, VOLUMES, &content.head, &sealed).await?;
+        volumes.push((object_name(&content.head, &encrypted), encrypted.len() as u64));
+        put(env, store, VOLUMES, &content.head, &encrypted).await?;
     }
     Ok(())
 }
@@ -397,8 +397,8 @@ fn records_for_rebuild(records: &RecordSet) -> impl Iterator<Item = &Record> {
 async fn encrypt(env: &Env, root: EncryptionKey, volume: Vec<Kept>) -> Result<Bytes, String> {
     let rng = env.rng.clone();
     let work = move || encrypt_volume(&root, &volume, &mut |bytes| rng.fill(bytes));
-    let sealed = run_blocking(&*env.blocking, work).await;
-    sealed.map(Bytes::from).map_err(|error| error.to_string())
+    let encrypted = run_blocking(&*env.blocking, work).await;
+    encrypted.map(Bytes::from).map_err(|error| error.to_string())
 }
 
 /// The name of an object of a backup.
@@ -414,8 +414,8 @@ async fn put(
     head: &Head,
     bytes: &Bytes,
 ) -> Result<ObjectName, Reason> {
-    let named = object_name(head, bytes);
-    let path = format!("{directory}/{named}");
+    let object = object_name(head, bytes);
+    let path = format!("{directory}/{object}");
     let put = async {
         for _ in 1..PUTS_MAX {
             match store.put_new(&path, bytes.clone()).await {
@@ -427,7 +427,7 @@ async fn put(
     };
     match tokio::time::timeout(timeout(bytes.len()), put).await {
         // The name contains the hash, so an existing object is identical.
-        Ok(Ok(()) | Err(StoreError::Exists { .. })) => Ok(named),
+        Ok(Ok(()) | Err(StoreError::Exists { .. })) => Ok(object),
         Ok(Err(error)) => Err(error.into()),
         Err(_) => Err(NO_ANSWER.to_owned().into()),
     }

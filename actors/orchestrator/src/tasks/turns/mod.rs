@@ -78,17 +78,17 @@ impl<K: Copy + Ord + Send + 'static, T: Send + 'static> Turns<K, T> {
     }
 
     /// Runs turns until `delay` is over, and returns the results of those that have ended.
-    pub async fn run_during(&mut self, pause: impl Future<Output = ()>) -> Vec<(K, T)> {
+    pub async fn run_during(&mut self, delay: impl Future<Output = ()>) -> Vec<(K, T)> {
         self.cache.evict();
-        let mut pause = pin!(pause);
+        let mut delay = pin!(delay);
         let mut results = Vec::new();
         loop {
             self.start_waiting();
-            let Ended { key, lane, result } = match select(pause.as_mut(), self.running.next()).await {
+            let Ended { key, lane, result } = match select(delay.as_mut(), self.running.next()).await {
                 Either::Left(_) => return results,
                 Either::Right((Some(ended), _)) => ended,
-                Either::Right((None, pause)) => {
-                    pause.await;
+                Either::Right((None, delay)) => {
+                    delay.await;
                     return results;
                 }
             };

@@ -17,7 +17,7 @@ fn storage(number: u8) -> Option<RepositoryId> {
 }
 
 /// A delay in which all turns end that can.
-async fn pause() {
+async fn delay() {
     for _ in 0..1000 {
         tokio::task::yield_now().await;
     }
@@ -38,13 +38,13 @@ async fn storages_that_hang_delay_only_their_own_clients() {
     for client in (0..250).chain(0..250) {
         turns.push(client, storage((client / 100) as u8));
     }
-    let ended: Vec<u32> = turns.run_during(pause()).await.into_iter().map(|(client, ())| client).collect();
+    let ended: Vec<u32> = turns.run_during(delay()).await.into_iter().map(|(client, ())| client).collect();
     assert_eq!(ended, (200..250).collect::<Vec<_>>());
     assert_eq!(started.load(Relaxed), 2 * limits::JOB_CLIENTS_PER_STORAGE_MAX + 50);
 
     turns.push(0, storage(0));
     turns.push(200, storage(2));
-    assert_eq!(turns.run_during(pause()).await, [(200, ())]);
+    assert_eq!(turns.run_during(delay()).await, [(200, ())]);
 }
 
 #[tokio::test]
@@ -62,7 +62,7 @@ async fn clients_that_exceed_their_share_are_repeated_one_at_a_time_and_do_not_d
     for client in 0..42 {
         turns.push(client, storage(1));
     }
-    let mut ended = turns.run_during(pause()).await;
+    let mut ended = turns.run_during(delay()).await;
     ended.sort_unstable();
     assert_eq!(ended, [(0, true), (1, true), (40, true), (41, true)]);
 }
