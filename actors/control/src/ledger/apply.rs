@@ -6,7 +6,7 @@ use protocol::{
     replicated::{Applied, Command, Entry, Outcome},
 };
 
-use super::{Ledger, LogPosition, lease::LeaseRequest};
+use super::{Ledger, LogPosition, snapshots::lease::LeaseRequest};
 
 impl Ledger {
     /// Applies the log entry at `index` and returns one outcome per command, in order. A refused command changes only

@@ -1,7 +1,8 @@
 //! The ledger: the state machine of the replicated log.
 //!
-//! `apply` lists every command, and `parts` serializes the state. A backup passes through `lease`, `commit` and
-//! `publish`.
+//! `apply` lists every command, and passes it to the folder of its subject: `enrollment`, `access`, `snapshots`,
+//! `index`, `prune`, `storage` or `fleet`. A backup passes through `snapshots::lease`, `snapshots::commit` and
+//! `index::publish`. `parts` serializes the state, and `rebuild` restores it from a backup.
 //!
 //! Invariant: `apply` reads nothing but this state and the entry, so replicas that applied the same entries are equal,
 //! serialized or not. A committed result is never reversed: a token stays redeemed by the keys that came first, a lease
@@ -12,76 +13,26 @@
 //! repository belongs to the client's domain, that a redemption arrived over the TLS session it names, and that a
 //! commit object exists and matches the claim.
 
+mod access;
 mod apply;
-mod attest;
 mod audit;
-mod backlog;
-pub mod backup;
-mod caller;
-mod clones;
 mod cluster_version;
-mod commit;
 mod continuity;
-pub mod difference;
-mod disposition_continuity;
-mod dispositions;
-mod extents;
+mod enrollment;
 mod fleet;
-mod floor;
-mod history;
-mod key_rings;
-mod keysets;
-mod known_damage;
-mod lease;
-mod listed;
-mod locations;
-mod pack_sources;
+mod index;
 mod parts;
-mod protection;
-mod prune_orders;
-mod prune_steps;
-mod pruning;
-mod publish;
-mod readers;
+mod prune;
 mod rebuild;
-mod recovery_tokens;
-mod redeem;
-mod replacements;
-mod reports;
-mod results;
-mod roots;
-mod rotation;
-mod runs;
-mod separate;
-mod shares;
+mod snapshots;
 mod stamp;
-mod suspects;
+mod storage;
 #[cfg(test)]
 mod tests;
 mod time;
-mod usage;
 
 use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
-use attest::Attestation;
-pub use attest::Unattested;
-use audit::Audit;
-use clones::Machines;
-use cluster_version::Later;
-use dispositions::Holds;
-use fleet::Fleet;
-pub use fleet::{KeptOrder, RESTORE_PATH_BYTES_MAX, Reported, check_report};
-pub use floor::DropTimes;
-use history::{FailedDays, UsageDays};
-use keysets::Admitted;
-pub use known_damage::KnownDamage;
-use lease::Chain;
-pub use lease::OpenLease;
-pub use listed::DroppedCommits;
-pub use locations::PruneGeneration;
-pub use pack_sources::PackSources;
-pub use parts::{ClientPart, PartKey};
-pub use protection::Protection;
 use protocol::{
     codec::DecodeError,
     failure::Failure,
@@ -90,23 +41,49 @@ use protocol::{
     replicated::{Custody, Enrollment, LocationState, SnapshotRecord, Tenure},
     time::UnixMillis,
 };
-use prune_orders::PruneOrders;
-pub use prune_orders::PruneTask;
-pub use pruning::{Batch, Phase, Pruning, Withdrawn};
-pub use publish::{Published, Reuse};
-use readers::Readers;
-use rebuild::Import;
-use redeem::TokenUse;
-pub use redeem::{Refusals, check_name, read_redemption};
-pub use replacements::HistoryEntry;
-use results::Results;
-pub use roots::{MarkInput, MemberRoots, Root, StrayCommits};
-use rotation::Rotation;
-pub use runs::KeptRun;
-use runs::Runs;
-use shares::Shares;
-pub use stamp::ClientStamp;
-use time::Time;
+
+use self::{
+    access::{keysets::Admitted, readers::Readers, rotation::Rotation, shares::Shares},
+    audit::Audit,
+    cluster_version::Later,
+    enrollment::{clones::Machines, redeem::TokenUse},
+    fleet::{
+        Fleet,
+        daily_history::{FailedDays, UsageDays},
+        results::Results,
+        runs::Runs,
+    },
+    index::attest::Attestation,
+    prune::orders::PruneOrders,
+    rebuild::Import,
+    snapshots::{
+        dispositions::{Holds, Statement},
+        lease::Chain,
+    },
+    time::Time,
+};
+pub use self::{
+    enrollment::redeem::{Refusals, check_name, read_redemption},
+    fleet::{KeptOrder, RESTORE_PATH_BYTES_MAX, Reported, check_report, runs::KeptRun},
+    index::{
+        attest::Unattested,
+        known_damage::KnownDamage,
+        pack_sources::PackSources,
+        publish::{Published, Reuse},
+    },
+    parts::{ClientPart, PartKey, difference},
+    prune::{
+        floor::DropTimes,
+        listed_commits::DroppedCommits,
+        orders::PruneTask,
+        roots::{MarkInput, MemberRoots, Root, StrayCommits},
+        state::{Batch, Phase, Pruning, Withdrawn},
+    },
+    rebuild::backup,
+    snapshots::{lease::OpenLease, protection::Protection, replacements::HistoryEntry},
+    stamp::ClientStamp,
+    storage::locations::PruneGeneration,
+};
 
 /// The state that results from applying the committed log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -174,7 +151,7 @@ struct Client {
     /// Its passed checks, and its answers to orders.
     results: Results,
     /// The signed statements about its snapshots, by their numbers from 1.
-    statements: BTreeMap<u64, dispositions::Statement>,
+    statements: BTreeMap<u64, Statement>,
     /// Facts that hold back the expiry of its snapshots.
     holds: Holds,
     /// The recent days on which its backups failed.

@@ -21,7 +21,7 @@ use protocol::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Client, Ledger, OpenLease, lease::Chain, refused};
+use super::{Client, Ledger, OpenLease, refused, snapshots::lease::Chain};
 
 /// The cluster time, and the history needed to set it back.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -251,7 +251,7 @@ impl Ledger {
             reuse.pruning.correct(|date| time.corrected(date));
         }
         for state in self.locations.values_mut() {
-            super::locations::correct(state, |date| time.corrected(date));
+            super::storage::locations::correct(state, |date| time.corrected(date));
         }
 
         self.time.set_back();

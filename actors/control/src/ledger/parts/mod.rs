@@ -3,6 +3,7 @@
 //! Invariant: equal ledgers have equal parts, and loading all parts into an empty ledger reproduces the original.
 //! Changed parts are found by comparing two states, so there is no dirty flag to forget.
 
+pub mod difference;
 mod key;
 mod load;
 #[cfg(test)]
@@ -23,8 +24,12 @@ use serde::Serialize;
 
 pub use self::key::{ClientPart, PartKey, ReusePart};
 use super::{
-    Client, Ledger, dispositions::Holds, fleet::Fleet, history::FailedDays, lease::Chain, pruning::Pruning,
-    publish::Reuse, results::Results, runs::Runs, shares::Shares,
+    Client, Ledger,
+    access::shares::Shares,
+    fleet::{Fleet, daily_history::FailedDays, results::Results, runs::Runs},
+    index::publish::Reuse,
+    prune::state::Pruning,
+    snapshots::{dispositions::Holds, lease::Chain},
 };
 
 /// Snapshots in one part. Each commit rewrites the newest part, which is half full on average.

@@ -1,0 +1,141 @@
+//! Shares in the ledger: the guest keys that may read a client's shared data.
+//!
+//! Invariant: a client's offers are committed in the order in which it made them, so an ended share stays ended.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use protocol::{
+    crypto::sign::{self, Signed},
+    failure::Failure,
+    ids::{ClientId, PublicKey},
+    limits,
+    replicated::{Offer, Share, audit::AccessChange, cluster_version},
+    time::UnixMillis,
+    wire,
+};
+use serde::{Deserialize, Serialize};
+
+use crate::ledger::{Ledger, refused};
+
+/// The shares of one client.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::ledger) struct Shares {
+    /// The number of committed offers.
+    offers: u64,
+    by_guest: BTreeMap<PublicKey, Share>,
+}
+
+impl Shares {
+    /// The guests whose shares have not expired.
+    pub fn open(&self, now: UnixMillis) -> impl Iterator<Item = &PublicKey> {
+        self.by_guest.iter().filter(move |(_, share)| share.expires > now).map(|(guest, _)| guest)
+    }
+}
+
+/// The audit entry for an offer. A share that only moves on to a later snapshot gets none.
+fn access_change(guest: &PublicKey, before: Option<&Share>, after: Option<&Share>) -> Option<AccessChange> {
+    let id = *guest.0.first_chunk()?;
+    let Some(share) = after else { return Some(AccessChange::ShareEnded(id)) };
+    let is_renewal = before.is_some_and(|before| share.expires <= before.expires);
+    (!is_renewal).then_some(AccessChange::Shared(id, share.expires))
+}
+
+impl Ledger {
+    /// Applies a client's signed offer, which begins or renews a guest's share, or ends it if the offer has none. An
+    /// offer that would change nothing succeeds whatever its number, so that it can be retried.
+    pub(in crate::ledger) fn update_share(&mut self, signed: &Signed) -> Result<(), Failure> {
+        const WHAT: &str = "offer";
+        let Offer { client, number, guest, share, more } = signed.open(WHAT, sign::OFFER).map_err(refused)?;
+        more.understood(WHAT, &[]).map_err(refused)?;
+        let is_ended_by_admin = share.is_none()
+            && self.cluster_version() >= cluster_version::ACCESS_AUDIT
+            && self.admin_name(&signed.author).is_some();
+        if !is_ended_by_admin {
+            self.signer(&client, signed)?;
+        }
+
+        if share.as_ref().is_some_and(|share| share.sealed.0.len() > limits::SHARE_BYTES_MAX) {
+            return Err(Failure::invalid(
+                "the description of this share is too large: share the parent directory instead",
+            ));
+        }
+        if self.guests.get(&guest) != Some(&client) && self.is_taken(&guest) {
+            return Err(Failure::denied("a share needs a key of its own"));
+        }
+
+        let now = self.cluster_time();
+        let mut shares = self.enrolled_mut(&client)?.shares.clone();
+        if shares.by_guest.get(&guest) == share.as_ref() {
+            return Ok(());
+        }
+        // An admin's offer takes the next number too, so that a renewal that is under way cannot revive the share.
+        let offers = shares.offers + 1;
+        if number != offers && !is_ended_by_admin {
+            return Err(Failure::superseded(
+                "this client's shares were changed in the meantime: run the command again",
+            ));
+        }
+
+        let change = access_change(&guest, shares.by_guest.get(&guest), share.as_ref());
+        shares.by_guest.retain(|other, share| *other != guest && share.expires > now);
+        if let Some(share) = share {
+            shares.by_guest.insert(guest, share);
+        }
+        if shares.by_guest.len() > limits::SHARES_MAX {
+            return Err(Failure::denied(format!(
+                "this client has {} shares, which is the limit: end one with `nuthatch share end`",
+                limits::SHARES_MAX
+            )));
+        }
+
+        if self.cluster_version() >= cluster_version::RETENTION {
+            let shared = &mut self.enrolled_mut(&client)?.holds.shared;
+            shared.remove(&guest);
+            if let Ok(Some(snapshot)) = more.read(WHAT, Offer::SNAPSHOT) {
+                shared.insert(guest, snapshot);
+            }
+            shared.retain(|guest, _| shares.by_guest.contains_key(guest));
+        }
+        self.put_shares(&client, Shares { offers, ..shares });
+        if let Some(change) = change {
+            self.record_access_change(client, change, signed);
+        }
+        Ok(())
+    }
+
+    /// Ends all shares of a client.
+    pub(super) fn end_shares(&mut self, client: &ClientId) {
+        let offers = self.clients.get(client).map_or(0, |holder| holder.shares.offers);
+        self.put_shares(client, Shares { offers, by_guest: BTreeMap::new() });
+    }
+
+    /// Replaces a client's shares, and updates the index of guests. Returns `None` if the client is not enrolled.
+    pub(in crate::ledger) fn put_shares(&mut self, client: &ClientId, shares: Shares) -> Option<()> {
+        let holder = self.clients.get_mut(client).map(Arc::make_mut)?;
+        for guest in holder.shares.by_guest.keys() {
+            self.guests.remove(guest);
+        }
+        self.guests.extend(shares.by_guest.keys().map(|guest| (*guest, *client)));
+        holder.shares = shares;
+        Some(())
+    }
+
+    /// The owner and the share for a guest key. The share may have expired.
+    pub fn share(&self, guest: &PublicKey) -> Option<(ClientId, &Share)> {
+        let owner = self.guests.get(guest)?;
+        Some((*owner, self.clients.get(owner)?.shares.by_guest.get(guest)?))
+    }
+
+    /// The guest key and the expiry of each share of a client that is open at `now`.
+    pub fn open_shares(&self, owner: &ClientId, now: UnixMillis) -> Vec<(PublicKey, UnixMillis)> {
+        let shares = self.clients.get(owner).into_iter().flat_map(|holder| &holder.shares.by_guest);
+        shares.filter(|(_, share)| share.expires > now).map(|(guest, share)| (*guest, share.expires)).collect()
+    }
+
+    /// The shares of a client.
+    pub fn shares(&self, owner: &ClientId) -> wire::Shares {
+        let Shares { offers, by_guest } =
+            self.clients.get(owner).map(|holder| holder.shares.clone()).unwrap_or_default();
+        wire::Shares { owner: *owner, offers, shares: by_guest.into_values().collect() }
+    }
+}

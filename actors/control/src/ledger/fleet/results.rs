@@ -1,0 +1,97 @@
+//! The lasting results of a client's checks and orders. Cluster version 9.
+//!
+//! A report holds only a client's recent results, and a replaced machine starts without any.
+//!
+//! Invariant: the first answer to an order stays for as long as the order is listed. Like reports, results are not
+//! part of a rebuild: orders end with it, and clients report their checks again.
+
+use std::collections::BTreeMap;
+
+use protocol::{
+    ids::{ClientId, OrderId},
+    replicated::{ClientReport, OrderAnswer, PassedCheck, Run, cluster_version},
+    time::UnixMillis,
+};
+use serde::{Deserialize, Serialize};
+
+use crate::ledger::Ledger;
+
+/// The results of one client.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::ledger) struct Results {
+    /// The last passed check of each location, newest first.
+    checks: Vec<PassedCheck>,
+    /// The answers to the orders that the ledger has.
+    answers: BTreeMap<OrderId, Run>,
+}
+
+impl Ledger {
+    /// Keeps the results in a report. It must be called before the report replaces the previous one.
+    pub(super) fn keep_results(&mut self, client: &ClientId, report: &ClientReport) {
+        if self.cluster_version() < cluster_version::RECOVERY {
+            return;
+        }
+        let Some(holder) = self.clients.get(client) else { return };
+        let previous = holder.reported.as_ref().map(|reported| &reported.report);
+        let mut results = holder.results.clone();
+
+        // The previous report may be from before this cluster version.
+        results.checks = self.passed_checks(client);
+        let checks = report.passed_checks();
+        let is_new = previous.is_none_or(|previous| previous.passed_checks() != checks);
+        if is_new && !checks.is_empty() {
+            results.checks = not_after(checks, self.time.clock());
+        }
+
+        for answer in previous.into_iter().chain([report]).flat_map(|report| &report.answers) {
+            results.answers.entry(answer.order).or_insert(answer.run);
+        }
+        results.answers.retain(|order, _| self.fleet.orders.contains_key(order));
+
+        if let Ok(holder) = self.enrolled_mut(client) {
+            holder.results = results;
+        }
+    }
+
+    /// A client's last passed check of each location, newest first. If the ledger has kept none, as below cluster
+    /// version 9, they are taken from the client's last report.
+    pub fn passed_checks(&self, client: &ClientId) -> Vec<PassedCheck> {
+        let Some(holder) = self.clients.get(client) else { return Vec::new() };
+        match &holder.reported {
+            Some(reported) if holder.results.checks.is_empty() => {
+                not_after(reported.report.passed_checks(), self.corrected(reported.at))
+            }
+            _ => holder.results.checks.clone(),
+        }
+    }
+
+    /// A client's last passed check.
+    pub fn last_passed_check(&self, client: &ClientId) -> Option<PassedCheck> {
+        self.passed_checks(client).into_iter().next()
+    }
+
+    /// The time at which a client's first complete snapshot was committed, from which it has something to check.
+    pub fn first_committed(&self, client: &ClientId) -> Option<UnixMillis> {
+        let firsts =
+            self.chains(client).filter_map(|chain| chain.snapshots.values().find(|snapshot| snapshot.commit.complete));
+        firsts.map(|snapshot| self.corrected(snapshot.at)).min()
+    }
+
+    /// A client's answer to an order. It has its details only while the client still reports them.
+    pub fn answer(&self, client: &ClientId, order: &OrderId) -> Option<OrderAnswer> {
+        let holder = self.clients.get(client)?;
+        let mut reported = holder.reported.iter().flat_map(|reported| &reported.report.answers);
+        let reported = reported.find(|answer| answer.order == *order);
+        let run = holder.results.answers.get(order).copied().or(reported.map(|answer| answer.run))?;
+        let details = reported.filter(|answer| answer.run == run).and_then(|answer| answer.details.clone());
+        Some(OrderAnswer { order: *order, run, details })
+    }
+}
+
+/// Limits the times of checks, so that a client whose clock is ahead does not count as checked for ever.
+fn not_after(mut checks: Vec<PassedCheck>, limit: UnixMillis) -> Vec<PassedCheck> {
+    for check in checks.iter_mut() {
+        check.at = check.at.min(limit);
+    }
+    checks
+}

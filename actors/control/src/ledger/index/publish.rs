@@ -1,0 +1,343 @@
+//! Published index segments and suspect objects, which determine the data that a domain's members may reuse in one
+//! repository.
+//!
+//! A client's *own* segments are those that it has committed and that are not published yet. A segment's *scope* is the
+//! one client that may use it, or else the whole domain. A *claim* is an orchestrator's exclusive right to publish.
+//!
+//! Invariant: a segment is published only under the current claim, and replaces only live segments of the same scope,
+//! so a client can still find every chunk that it could find before.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use protocol::{
+    failure::Failure,
+    ids::{ClientId, DomainId, LeaseId, NodeId, RepositoryId},
+    limits,
+    names::{ObjectKey, ObjectName},
+    replicated::{NewSegment, Publication, SharedSegment, Suspect, View, ledger::Item},
+};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    damage::{SuspectEntry, SuspectSet},
+    ledger::{Ledger, LogPosition, prune::state::Pruning, snapshots::lease::keep_newest, storage::usage::Measured},
+};
+
+/// The data that the members of a domain may deduplicate against in one repository.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Reuse {
+    /// The suspect epoch, which increases whenever objects become suspect.
+    pub(in crate::ledger) epoch: u64,
+    pub(in crate::ledger) claim: Option<Claim>,
+    /// Segments that clients have committed and that no published segment covers yet.
+    pub(in crate::ledger) own: BTreeSet<(ClientId, ObjectName)>,
+    /// A suspect segment stays here for readers until other segments cover all that it may contain.
+    pub(in crate::ledger) published: BTreeMap<ObjectName, Published>,
+    pub(in crate::ledger) suspects: SuspectSet,
+    /// Leases that lost a segment before it was published. Their packs must be reindexed from the pack tables.
+    pub(in crate::ledger) lost: BTreeSet<(ClientId, LeaseId)>,
+    pub(in crate::ledger) pruning: Pruning,
+    pub(in crate::ledger) measured: Measured,
+}
+
+/// The orchestrator that publishes segments, and the id with which their names begin.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::ledger) struct Claim {
+    id: LeaseId,
+    node: NodeId,
+}
+
+/// A published segment.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Published {
+    /// The only client that may use it, or `None` for all members of the domain.
+    pub scope: Option<ClientId>,
+    /// The publication that it belongs to. The chunk id ranges within one overlap only at their boundaries.
+    pub run: LeaseId,
+    /// The number of rows.
+    pub rows: u64,
+    /// The first 32 bits, big-endian, of its first chunk id.
+    pub first: u32,
+    /// The first 32 bits, big-endian, of its last chunk id.
+    pub last: u32,
+}
+
+impl Published {
+    /// Whether this client may use the segment.
+    fn is_usable_by(&self, client: &ClientId) -> bool {
+        self.scope.is_none_or(|scope| scope == *client)
+    }
+
+    /// The segment as a view lists it.
+    pub(in crate::ledger) fn listed_as(&self, name: ObjectName) -> SharedSegment {
+        SharedSegment { name, first: self.first, last: self.last, private: self.scope.is_some() }
+    }
+}
+
+impl Reuse {
+    /// The current claim, and the node that has it.
+    pub fn claim(&self) -> Option<(LeaseId, NodeId)> {
+        self.claim.map(|claim| (claim.id, claim.node))
+    }
+
+    /// Own segments that wait to be published.
+    pub fn own(&self) -> &BTreeSet<(ClientId, ObjectName)> {
+        &self.own
+    }
+
+    /// The published segments.
+    pub fn published(&self) -> &BTreeMap<ObjectName, Published> {
+        &self.published
+    }
+
+    /// Leases whose packs are to be indexed again.
+    pub fn lost(&self) -> &BTreeSet<(ClientId, LeaseId)> {
+        &self.lost
+    }
+
+    /// The objects that are missing or damaged.
+    pub fn suspects(&self) -> impl Iterator<Item = &Suspect> {
+        self.suspects.all().map(|entry| &entry.suspect)
+    }
+
+    /// The suspect epoch, which increases whenever objects become suspect.
+    pub fn epoch(&self) -> u64 {
+        self.epoch
+    }
+
+    /// Whether an object is suspect, so that backups must not reuse it.
+    pub fn is_suspect(&self, key: &ObjectKey) -> bool {
+        self.suspects.get(key).is_some()
+    }
+
+    /// Whether an index segment is suspect.
+    pub fn is_segment_suspect(&self, name: &ObjectName) -> bool {
+        self.suspects.has_segment(name)
+    }
+
+    /// Whether an object is suspect because it is corrupt rather than missing.
+    pub fn is_damaged(&self, key: &ObjectKey) -> bool {
+        self.suspects.get(key).is_some_and(|entry| !entry.suspect.is_missing)
+    }
+
+    /// The epoch in which an object became suspect.
+    pub fn suspects_since(&self, key: &ObjectKey) -> Option<u64> {
+        self.suspects.get(key).map(|entry| entry.epoch)
+    }
+
+    /// Queues the segments of a new commit for publication.
+    pub(in crate::ledger) fn queue_segments(&mut self, client: &ClientId, segments: &[ObjectName]) {
+        self.own.extend(segments.iter().map(|segment| (*client, *segment)));
+    }
+
+    /// A client's own segments, the oldest first.
+    pub fn own_of(&self, client: &ClientId) -> impl Iterator<Item = &ObjectName> {
+        let least = ObjectName { lease: LeaseId { incarnation: 0, index: 0 }, hash: protocol::ids::Sha256([0; 32]) };
+        self.own.range((*client, least)..).take_while(move |(holder, _)| holder == client).map(|(_, name)| name)
+    }
+
+    /// The data that a client may reuse now. Only its newest `VIEW_SEGMENTS_MAX` unpublished segments are listed.
+    pub(in crate::ledger) fn view(&self, client: &ClientId, epoch: u64, index: u64, left: &[LeaseId]) -> View {
+        let mut own: Vec<ObjectName> = self.own_of(client).copied().collect();
+        keep_newest(&mut own, limits::VIEW_SEGMENTS_MAX);
+
+        let usable = self.published.iter().filter(|(_, segment)| segment.is_usable_by(client));
+        let shared = usable.map(|(name, segment)| segment.listed_as(*name));
+
+        let uses = |name: &ObjectName| match self.published.get(name) {
+            Some(segment) => segment.is_usable_by(client),
+            // A pruned domain withdraws a lost segment, but keeps it suspect.
+            None => self.pruning.is_pruned(),
+        };
+        let suspects = self.suspects.view(client, uses);
+        View { epoch, index, own, shared: shared.collect(), left: left.to_vec(), suspects, more: Default::default() }
+    }
+
+    /// Exports the state as items for a rebuild.
+    pub(in crate::ledger) fn items(&self, repository: RepositoryId, domain: DomainId) -> impl Iterator<Item = Item> {
+        let suspects = self.suspects.all().map(move |entry| {
+            let SuspectEntry { suspect, epoch, own } = *entry;
+            Item::Suspect { repository, domain, suspect, epoch, own }
+        });
+        let own = self.own.iter().map(move |&(client, name)| Item::Own { repository, domain, client, name });
+        let published = self.published.iter().map(move |(name, published)| {
+            let Published { scope, run, rows, first, last } = *published;
+            let segment = NewSegment { name: *name, rows, first, last };
+            Item::Published { repository, domain, scope, run, segment }
+        });
+        let lost = self.lost.iter().map(move |&(client, lease)| Item::Lost { repository, domain, client, lease });
+
+        // The rows of an open batch may be in replaced segments only, and those are not exported.
+        let reindex = self.pruning.batch().is_some() || self.needs_reindex();
+        let pruned = self.pruning.is_pruned().then_some(Item::Pruned { repository, domain, reindex });
+        suspects.chain(own).chain(published).chain(lost).chain(pruned)
+    }
+
+    /// Imports an item that `items` exported.
+    pub(in crate::ledger) fn put(&mut self, item: &Item) {
+        match item {
+            Item::Own { client, name, .. } => _ = self.own.insert((*client, *name)),
+            Item::Published { scope, run, segment, .. } => {
+                let NewSegment { name, rows, first, last } = *segment;
+                self.published.insert(name, Published { scope: *scope, run: *run, rows, first, last });
+            }
+            Item::Suspect { suspect, epoch, own, .. } => {
+                self.epoch = self.epoch.max(*epoch);
+                self.suspects.insert(SuspectEntry { suspect: *suspect, epoch: *epoch, own: *own });
+            }
+            Item::Lost { client, lease, .. } => _ = self.lost.insert((*client, *lease)),
+            Item::Client { .. }
+            | Item::Tenure(..)
+            | Item::Custody(..)
+            | Item::Recovered(_)
+            | Item::Disposition { .. }
+            | Item::Pruned { .. }
+            | Item::Floor { .. }
+            | Item::Summary { .. }
+            | Item::Snapshot(_)
+            | Item::Left { .. }
+            | Item::Leap { .. }
+            | Item::Reading { .. } => {}
+        }
+    }
+
+    /// Drops suspect published segments once everything has been republished, which makes them redundant. It waits
+    /// while a client's own segment is suspect, because its packs may be temporarily missing too. In a pruned domain
+    /// `Reindexed` does this instead.
+    fn forget_replaced(&mut self) {
+        if !self.own.is_empty() || !self.lost.is_empty() || self.suspects.has_own() || self.pruning.is_pruned() {
+            return;
+        }
+        let suspects = &mut self.suspects;
+        self.published.retain(|name, _| !suspects.remove_segment(name));
+    }
+
+    /// Refuses a publication whose segments, or the segments that it replaces, do not fit the present state.
+    fn check(&self, publication: &Publication) -> Result<(), Failure> {
+        let Publication { claim, scope, segments, covers_own, covers, repairs, .. } = publication;
+        let invalid = |message: String| Err(Failure::invalid(message));
+        let names: BTreeSet<&ObjectName> = segments.iter().map(|segment| &segment.name).collect();
+        if names.len() < segments.len() || names.iter().any(|name| name.lease != *claim) {
+            return invalid("a published segment is listed twice, or belongs to another claim".into());
+        }
+        if let Some(name) = names.iter().find(|name| self.suspects.has_segment(name)) {
+            return invalid(format!("segment {name} is suspected to be damaged, so it cannot be published"));
+        }
+
+        let is_in_scope = |holder: &ClientId| scope.is_none_or(|scope| scope == *holder);
+        if let Some((_, name)) = covers_own.iter().find(|own| !is_in_scope(&own.0) || !self.own.contains(own)) {
+            return invalid(format!("segment {name} is not waiting to be published for these members"));
+        }
+        let is_replaceable = |name: &ObjectName| self.published.get(name).is_some_and(|old| old.scope == *scope);
+        if let Some(name) = covers.iter().find(|name| !is_replaceable(name)) {
+            return invalid(format!("segment {name} is not published for these members"));
+        }
+        if let Some((_, lease)) = repairs.iter().find(|lost| !is_in_scope(&lost.0) || !self.lost.contains(lost)) {
+            return invalid(format!("no segment of lease {lease} is lost"));
+        }
+
+        // Merges are exempt from the limit, because they are how the number of segments falls.
+        if covers.is_empty() && self.usable_with(scope.as_ref(), segments.len()) > limits::SHARED_SEGMENTS_MAX {
+            return invalid(format!("a client may use at most {} published segments", limits::SHARED_SEGMENTS_MAX));
+        }
+        Ok(())
+    }
+
+    /// An upper bound on the published segments in the view of any client in `scope`, after `more` are added to that
+    /// scope. While the domain's total is within the limit, the total serves as the bound.
+    fn usable_with(&self, scope: Option<&ClientId>, more: usize) -> usize {
+        let all = self.published.len() + more;
+        if all <= limits::SHARED_SEGMENTS_MAX {
+            return all;
+        }
+        let mut counts: BTreeMap<Option<ClientId>, usize> = BTreeMap::from([(scope.copied(), more)]);
+        for segment in self.published.values() {
+            *counts.entry(segment.scope).or_default() += 1;
+        }
+        let shared = counts.remove(&None).unwrap_or_default();
+        let private = match scope {
+            Some(client) => counts.get(&Some(*client)).copied(),
+            None => counts.into_values().max(),
+        };
+        shared + private.unwrap_or_default()
+    }
+}
+
+impl Ledger {
+    /// The index and suspect state of a domain in a repository.
+    pub fn reuse(&self, repository: &RepositoryId, domain: &DomainId) -> Option<&Reuse> {
+        self.reuse.get(&(*repository, *domain))
+    }
+
+    /// The state of every repository and domain that has been written to.
+    pub fn reuses(&self) -> impl Iterator<Item = (&(RepositoryId, DomainId), &Reuse)> {
+        self.reuse.iter()
+    }
+
+    /// The view that a lease granted now would give the client. Reads use it too.
+    pub fn current_view(&self, client: &ClientId, repository: &RepositoryId) -> Option<View> {
+        let holder = self.clients.get(client)?;
+        let index = self.applied.unwrap_or_default();
+        let nothing = Reuse::default();
+        let reuse = self.reuse.get(&(*repository, holder.enrollment.domain)).unwrap_or(&nothing);
+        let left = holder.chains.get(repository).map_or(&[][..], |chain| &chain.left);
+        Some(reuse.view(client, reuse.epoch, index, left))
+    }
+
+    /// Makes a node the publisher of a domain, which ends any earlier claim.
+    pub(in crate::ledger) fn claim(
+        &mut self,
+        log_position: LogPosition,
+        node: &NodeId,
+        repository: &RepositoryId,
+        domain: &DomainId,
+    ) -> Result<LeaseId, Failure> {
+        let id = self.lease_id(log_position)?.of_claim();
+        self.reuse.entry((*repository, *domain)).or_default().claim = Some(Claim { id, node: *node });
+        Ok(id)
+    }
+
+    /// Adds published segments, and removes the segments that they cover.
+    pub(in crate::ledger) fn publish(
+        &mut self,
+        log_position: LogPosition,
+        publication: &Publication,
+    ) -> Result<(), Failure> {
+        let Publication { claim, repository, domain, scope, segments, covers_own, covers, repairs } = publication;
+        let run = self.lease_id(log_position)?;
+        let reuse = self.reuse.entry((*repository, *domain)).or_default();
+        if reuse.claim.is_none_or(|current| current.id != *claim) {
+            probe::sometimes("segments are published under a claim that has ended");
+            return Err(Failure::fenced(format!("claim {claim} has ended: another orchestrator publishes now")));
+        }
+
+        // If all its segments are present, this is a retry of a committed publication.
+        let is_published =
+            |segment: &NewSegment| reuse.published.get(&segment.name).is_some_and(|old| old.scope == *scope);
+        if !segments.is_empty() && segments.iter().all(is_published) {
+            return Ok(());
+        }
+        reuse.check(publication)?;
+
+        for own in covers_own.iter() {
+            reuse.own.remove(own);
+        }
+        for name in covers {
+            if let Some(segment) = reuse.published.remove(name) {
+                reuse.pruning.keep_replaced(*name, segment);
+            }
+        }
+        for (client, lease) in repairs {
+            reuse.lost.remove(&(*client, *lease));
+            reuse.suspects.mark_reindexed(*client, *lease);
+        }
+
+        for NewSegment { name, rows, first, last } in segments {
+            let published = Published { scope: *scope, run, rows: *rows, first: *first, last: *last };
+            reuse.published.insert(*name, published);
+        }
+        reuse.forget_replaced();
+        self.recheck_incomplete(repository, domain);
+        Ok(())
+    }
+}

@@ -1,0 +1,160 @@
+//! Marks objects as suspect and clears them again, and queues the indexing that either change requires.
+//!
+//! Invariant: new backups never reuse a suspect object, but the ledger remembers it and uses it again as soon as it
+//! reappears in the storage (I16).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use protocol::{
+    failure::Failure,
+    ids::{ClientId, DomainId, RepositoryId},
+    limits,
+    names::{ObjectKey, ObjectName, ObjectPrefix},
+    replicated::Suspect,
+};
+
+use crate::{
+    damage::SuspectEntry,
+    ledger::{Ledger, Reuse},
+};
+
+impl Reuse {
+    /// Whether a report about this object adds a suspect. It does not if a prune may have deleted the object.
+    fn may_become_suspect(&self, key: &ObjectKey) -> bool {
+        // Views identify suspects by name alone, so ignore a pack that has the name of a published segment.
+        let has_segment_name = matches!(key.prefix, ObjectPrefix::Pack(_)) && self.published.contains_key(&key.name);
+        !self.is_suspect(key) && !has_segment_name && !self.may_be_deleted(key)
+    }
+
+    /// Refuses new suspects that would exceed the limit. `own_segments` are the unpublished segments among them.
+    fn check_suspect_limit(
+        &self,
+        new_suspects: &BTreeMap<ObjectKey, Suspect>,
+        own_segments: &BTreeSet<(ClientId, ObjectName)>,
+    ) -> Result<(), Failure> {
+        // Clients' own segments and commits do not count against the limit: they are in no other client's view, and an
+        // emptied storage loses some for every backup ever made.
+        let shared =
+            new_suspects.keys().filter(|key| matches!(key.prefix, ObjectPrefix::Pack(_) | ObjectPrefix::Index(_)));
+        // After a rebuild, two dishonest clients may have claimed the same segment.
+        let own_count = own_segments.iter().map(|(_, name)| name).collect::<BTreeSet<_>>().len();
+        if self.suspects.shared() + shared.count() - own_count > limits::SUSPECT_OBJECTS_MAX {
+            return Err(Failure::invalid(format!(
+                "more than {} objects of this domain are missing or damaged. If the storage cannot recover them, \
+                 create a new domain and enroll the clients in it with new data directories. Keep the old data \
+                 directories: their keys decrypt everything that can still be restored",
+                limits::SUSPECT_OBJECTS_MAX
+            )));
+        }
+        Ok(())
+    }
+}
+
+impl Ledger {
+    /// Marks objects as suspect. Returns an epoch that covers all of them.
+    pub(in crate::ledger) fn mark_suspect(
+        &mut self,
+        repository: &RepositoryId,
+        domain: &DomainId,
+        objects: &[Suspect],
+    ) -> Result<u64, Failure> {
+        let reuse = self.reuse.entry((*repository, *domain)).or_default();
+
+        for corrupt in objects.iter().filter(|suspect| !suspect.is_missing) {
+            reuse.suspects.mark_corrupt(&corrupt.key);
+        }
+        let new_suspects = objects.iter().filter(|suspect| reuse.may_become_suspect(&suspect.key));
+        let new_suspects: BTreeMap<ObjectKey, Suspect> = new_suspects.map(|suspect| (suspect.key, *suspect)).collect();
+        if new_suspects.is_empty() {
+            return Ok(reuse.epoch);
+        }
+
+        let is_new_suspect = |name: &ObjectName| new_suspects.contains_key(&ObjectPrefix::Index(*domain).object(*name));
+        let lost_segments: BTreeSet<(ClientId, ObjectName)> =
+            reuse.own.iter().filter(|(_, name)| is_new_suspect(name)).copied().collect();
+        reuse.check_suspect_limit(&new_suspects, &lost_segments)?;
+
+        probe::sometimes("an object becomes suspect");
+        reuse.epoch += 1;
+        let epoch = reuse.epoch;
+        let published = reuse.published.iter().filter(|(name, _)| is_new_suspect(name));
+        let affected_scopes: BTreeSet<Option<ClientId>> = published.map(|(_, published)| published.scope).collect();
+        for suspect in new_suspects.into_values() {
+            reuse.suspects.insert(SuspectEntry { suspect, epoch, own: None });
+        }
+
+        for (client, name) in lost_segments {
+            reuse.own.remove(&(client, name));
+            let chain = self.clients.get(&client).and_then(|client| client.chains.get(repository));
+            let sources = chain.into_iter().flat_map(|chain| chain.sources(name.lease));
+            reuse.lost.extend(sources.chain([name.lease]).map(|lease| (client, lease)));
+            if let Some(segment) = reuse.suspects.segment_mut(&name) {
+                segment.own = Some(client);
+            }
+        }
+        for scope in affected_scopes {
+            self.requeue_segments(repository, domain, &scope);
+        }
+        Ok(epoch)
+    }
+
+    /// Returns suspect objects to use after they were found intact.
+    pub(in crate::ledger) fn clear_suspect(
+        &mut self,
+        repository: &RepositoryId,
+        domain: &DomainId,
+        objects: &[ObjectKey],
+    ) {
+        let Some(reuse) = self.reuse.get_mut(&(*repository, *domain)) else { return };
+        for key in objects {
+            let Some(entry) = reuse.suspects.remove(key) else { continue };
+            probe::sometimes("a suspect object is in use again");
+            // It may hold chunks or rows that the published index lacks.
+            match (entry.own, key.prefix) {
+                (Some(client), ObjectPrefix::Pack(_)) => _ = reuse.lost.insert((client, key.name.lease)),
+                // Its packs may have been deleted since, so those that are left are indexed instead.
+                (Some(client), _) if reuse.pruning.is_pruned() => {
+                    let chain = self.clients.get(&client).and_then(|client| client.chains.get(repository));
+                    let sources = chain.into_iter().flat_map(|chain| chain.sources(key.name.lease));
+                    reuse.lost.extend(sources.map(|lease| (client, lease)));
+                }
+                // The index was rebuilt without it, and the packs that it names may have come back as well.
+                (None, ObjectPrefix::Index(_))
+                    if reuse.pruning.is_pruned() && !reuse.published.contains_key(&key.name) =>
+                {
+                    reuse.pruning.state.reindex = Some(key.name.lease);
+                }
+                (Some(client), _) => _ = reuse.own.insert((client, key.name)),
+                (None, _) => {}
+            }
+        }
+        self.recheck_incomplete(repository, domain);
+    }
+
+    /// Queues all client segments of a scope for publication again after a published segment became suspect, because
+    /// the ledger does not record which ones it covered. Lost ones are reindexed from their packs again. Rows may then
+    /// be duplicated until the next merge. A pruned domain no longer has those segments, and is indexed from its packs.
+    fn requeue_segments(&mut self, repository: &RepositoryId, domain: &DomainId, scope: &Option<ClientId>) {
+        let reuse = self.reuse.get_mut(&(*repository, *domain));
+        let Some(reuse) = reuse.filter(|reuse| !reuse.pruning.is_pruned()) else {
+            return;
+        };
+        let members = self
+            .clients
+            .iter()
+            .filter(|(id, client)| client.enrollment.domain == *domain && scope.is_none_or(|scope| scope == **id));
+        for (id, client) in members {
+            let Some(chain) = client.chains.get(repository) else { continue };
+            for name in chain.segments() {
+                match reuse.suspects.segment_mut(&name) {
+                    None => _ = reuse.own.insert((*id, name)),
+                    Some(entry) => {
+                        // If the segment reappears, it may be the only index of these packs.
+                        entry.own = Some(*id);
+                        reuse.lost.extend(chain.sources(name.lease).map(|lease| (*id, lease)));
+                    }
+                }
+            }
+        }
+    }
+}

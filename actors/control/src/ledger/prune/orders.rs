@@ -1,0 +1,223 @@
+//! Admins' instructions about pruning, and the task that follows from them for the leader. Cluster version 5.
+//!
+//! A batch is a set of packs on their way to deletion. Its fence is the log position from which new leases no longer
+//! see them in the index.
+//!
+//! Invariant: nothing is pruned unless an admin has signed that it should be.
+
+use protocol::{
+    crypto::sign::Signed,
+    failure::Failure,
+    ids::{DomainId, Hash, LeaseId, RepositoryId},
+    limits,
+    replicated::{PruneAction, PruneOptions, PruneStatement, audit::Act},
+    time::UnixMillis,
+    wire::{DomainPruning, PruneWait},
+};
+use serde::{Deserialize, Serialize};
+
+use super::state::{Phase, Pruning};
+use crate::{
+    advice::Cure,
+    ledger::{Ledger, LogPosition, OpenLease, refused},
+};
+
+/// The time after which a scheduled run that stopped early is tried again, in seconds.
+const RETRY_SECS: u64 = 86_400;
+
+/// The instructions about one storage.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::ledger) struct PruneOrders {
+    /// The number of statements so far.
+    statements: u64,
+    /// The hash of the last one.
+    last: Hash,
+    /// The settings of weekly runs, if those are enabled.
+    schedule: Option<PruneOptions>,
+}
+
+/// The next piece of pruning work in one repository and domain.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PruneTask {
+    /// Measure for the statement with this number.
+    Measure(u64, PruneOptions),
+    /// Purge, mark, repack and retire.
+    Start(PruneOptions),
+    /// Remove the retired packs from the index, and fence.
+    Fence,
+    /// Mark again, condemn and delete.
+    Delete(PruneOptions),
+    /// Spare the whole batch, because pruning was disabled.
+    Cancel,
+    /// Close a batch whose deletion was interrupted. The next run finds what is left.
+    Close,
+}
+
+impl Pruning {
+    /// Applies the action of the statement with this number to one domain.
+    fn apply_action(&mut self, action: PruneAction, number: u64, position: LeaseId) {
+        match action {
+            PruneAction::Enable(_) => {}
+            PruneAction::Disable => self.state.wanted = None,
+            PruneAction::Run(options) => {
+                self.state.wanted = Some((number, options));
+                self.state.progress = None;
+            }
+            PruneAction::Measure(options) => self.state.measure = Some((number, options)),
+            PruneAction::Reindex => {
+                self.state.is_pruned = true;
+                self.state.reindex = Some(position);
+                self.condemned = Default::default();
+            }
+        }
+    }
+}
+
+impl Ledger {
+    /// Applies an admin's statement about a storage.
+    pub(in crate::ledger) fn order_prune(&mut self, log_position: LogPosition, signed: &Signed) -> Result<(), Failure> {
+        let PruneStatement { cluster, incarnation, repository, number, action, .. } =
+            PruneStatement::open(signed).map_err(refused)?;
+        let by = self.admin_name(&signed.author).filter(|_| (cluster, incarnation) == (self.cluster, self.incarnation));
+        let by = by.ok_or_else(|| Failure::denied("only an admin of this cluster may prune"))?;
+        if self.prune_orders.get(&repository).is_some_and(|orders| orders.last == signed.hash()) {
+            return Ok(());
+        }
+
+        let (statements, mut schedule) = self.prune_schedule(&repository);
+        let position = self.lease_id(log_position)?;
+        if number != statements + 1 {
+            return Err(Failure::superseded("somebody else gave an instruction about this storage meanwhile"));
+        }
+        if action == PruneAction::Reindex && self.is_deleting(&repository) {
+            return Err(Failure::invalid(format!(
+                "a prune run is deleting at this moment: run this again when {} shows that it has ended",
+                Cure::ClusterStatus
+            )));
+        }
+
+        match action {
+            PruneAction::Enable(options) => {
+                schedule = Some(PruneOptions { now: false, ignore_unknown: false, ..options })
+            }
+            PruneAction::Disable => schedule = None,
+            PruneAction::Run(_) | PruneAction::Measure(_) | PruneAction::Reindex => {}
+        }
+        self.prune_orders.insert(repository, PruneOrders { statements: number, last: signed.hash(), schedule });
+
+        for (_, reuse) in self.reuse.iter_mut().filter(|((stored_in, _), _)| *stored_in == repository) {
+            reuse.pruning.apply_action(action, number, position);
+        }
+
+        if !matches!(action, PruneAction::Measure(_)) {
+            self.record_act(Act::Pruning { by, repository, action });
+        }
+        Ok(())
+    }
+
+    /// Whether a batch of any domain in this repository is being deleted.
+    fn is_deleting(&self, repository: &RepositoryId) -> bool {
+        let mut domains = self.reuse.iter().filter(|((stored_in, _), _)| stored_in == repository);
+        domains.any(|(_, reuse)| reuse.pruning.batch().is_some_and(|batch| batch.phase == Phase::Condemned))
+    }
+
+    /// The number of statements about a storage, and the settings of its weekly runs.
+    pub fn prune_schedule(&self, repository: &RepositoryId) -> (u64, Option<PruneOptions>) {
+        self.prune_orders.get(repository).map_or((0, None), |orders| (orders.statements, orders.schedule))
+    }
+
+    /// The settings by which a domain may be pruned now. None if no admin has asked for that.
+    pub fn prune_options(&self, repository: &RepositoryId, domain: &DomainId) -> Option<PruneOptions> {
+        let wanted = self.reuse(repository, domain)?.pruning.state.wanted;
+        let (_, schedule) = self.prune_schedule(repository);
+        let Some((_, mut options)) = wanted else { return schedule };
+        options.irreversible |= schedule.is_some_and(|schedule| schedule.irreversible);
+        Some(options)
+    }
+
+    /// The delay and the open leases that a fenced batch still waits for at `now`. Returns `None` if there is no fenced
+    /// batch, or if its wait is over.
+    pub fn prune_wait(&self, repository: &RepositoryId, domain: &DomainId, now: UnixMillis) -> Option<PruneWait> {
+        let state = &self.reuse(repository, domain)?.pruning.state;
+        let Phase::Fenced(at) = state.batch.as_ref()?.phase else { return None };
+        let is_waived = self.prune_options(repository, domain).is_none_or(|options| options.now);
+        let delay_ends = self.corrected(at).plus_secs(limits::PRUNE_WAIT_SECS);
+        let until = (delay_ends > now && !is_waived).then_some(delay_ends);
+
+        let lease_ends: Vec<UnixMillis> =
+            self.before_fence(repository, domain).map(|lease| self.expires(lease)).collect();
+        if until.is_none() && lease_ends.is_empty() {
+            return None;
+        }
+        let backups_until = lease_ends.iter().max().copied().unwrap_or_default();
+        Some(PruneWait { until, backups: lease_ends.len() as u64, backups_until })
+    }
+
+    /// The open leases that a batch waits for at `now`, if it waits for nothing else.
+    pub fn leases_blocking_prune(
+        &self,
+        repository: &RepositoryId,
+        domain: &DomainId,
+        now: UnixMillis,
+    ) -> Vec<&OpenLease> {
+        let is_blocked = self.prune_wait(repository, domain, now).is_some_and(|wait| wait.until.is_none())
+            && self.prune_options(repository, domain).is_some()
+            && self.reuse(repository, domain).is_some_and(|reuse| !reuse.needs_reindex());
+        if is_blocked { self.before_fence(repository, domain).collect() } else { Vec::new() }
+    }
+
+    /// The open leases that were granted before the domain's last fence.
+    fn before_fence(&self, repository: &RepositoryId, domain: &DomainId) -> impl Iterator<Item = &OpenLease> {
+        let fence = self.reuse(repository, domain).and_then(|reuse| reuse.pruning.state.fence);
+        self.domain_leases(repository, domain).filter(move |lease| Some(lease.id) < fence)
+    }
+
+    /// The next pruning work that is due at `now`. Returns `None` if nothing is due, or if the index must be rebuilt
+    /// first. A requested measurement comes before all other work.
+    pub fn prune_task(&self, repository: &RepositoryId, domain: &DomainId, now: UnixMillis) -> Option<PruneTask> {
+        let reuse = self.reuse(repository, domain).filter(|reuse| !reuse.needs_reindex())?;
+        let state = &reuse.pruning.state;
+        if let Some((number, options)) = state.measure {
+            return Some(PruneTask::Measure(number, options));
+        }
+        let is_due_by_schedule = || {
+            reuse.pruning.last().is_none_or(|last| {
+                let pause = if last.problem.is_some() { RETRY_SECS } else { limits::PRUNE_INTERVAL_SECS };
+                self.corrected(last.at).plus_secs(pause) <= now
+            })
+        };
+        match (state.batch.as_ref().map(|batch| batch.phase), self.prune_options(repository, domain)) {
+            (None, None) => None,
+            (None, Some(options)) => {
+                (state.wanted.is_some() || is_due_by_schedule()).then_some(PruneTask::Start(options))
+            }
+            (Some(Phase::Condemned), _) => Some(PruneTask::Close),
+            (Some(_), None) => Some(PruneTask::Cancel),
+            (Some(Phase::Retired), Some(_)) => Some(PruneTask::Fence),
+            (Some(Phase::Fenced(_)), Some(options)) => {
+                self.prune_wait(repository, domain, now).is_none().then_some(PruneTask::Delete(options))
+            }
+        }
+    }
+
+    /// The state of pruning in one domain, as people are shown it. The caller adds the domain's name.
+    pub fn prune_status(&self, repository: &RepositoryId, domain: &DomainId, now: UnixMillis) -> Option<DomainPruning> {
+        let reuse = self.reuse(repository, domain)?;
+        let state = &reuse.pruning.state;
+        let is_ordered = self.prune_options(repository, domain).is_some();
+        let is_pruning = state.wanted.is_some() || state.batch.is_some() || is_ordered && state.run.is_some();
+        Some(DomainPruning {
+            domain: *domain,
+            name: String::new(),
+            is_pruning,
+            is_measuring: state.measure.is_some(),
+            is_reindexing: reuse.needs_reindex(),
+            progress: state.progress.clone().filter(|_| is_pruning),
+            wait: self.prune_wait(repository, domain, now),
+            last: reuse.pruning.last().cloned(),
+            totals: state.totals,
+            usage: reuse.measured.usage.clone(),
+            measure_error: reuse.measured.error.clone(),
+        })
+    }
+}

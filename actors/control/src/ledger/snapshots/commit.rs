@@ -1,0 +1,131 @@
+//! Commits: a commit that fits its open lease becomes the next snapshot of its client's chain, and ends that lease.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use protocol::{
+    failure::{Code, Failure},
+    format::commit::CommitFacts,
+    ids::{ClientId, SnapshotId},
+    limits,
+    replicated::{SnapshotRecord, cluster_version},
+    time::UnixMillis,
+};
+
+use super::lease::{OpenLease, fenced};
+use crate::ledger::Ledger;
+
+impl Ledger {
+    /// Makes a commit object a snapshot and ends its lease. An import has an `original` time.
+    pub(in crate::ledger) fn commit(
+        &mut self,
+        client: &ClientId,
+        commit: &CommitFacts,
+        original: Option<UnixMillis>,
+    ) -> Result<SnapshotId, Failure> {
+        let id = SnapshotId(commit.object.hash.0);
+        let lease = match self.open_lease(&commit.lease) {
+            Some(lease) if lease.client == *client => lease,
+            _ => return self.late_commit_outcome(client, commit),
+        };
+        check_fits_lease(lease, commit)?;
+        if self.chains(client).any(|chain| chain.snapshots.values().any(|snapshot| snapshot.id == id)) {
+            return Err(Failure::invalid(format!("commit {} was made under another lease", id.short())));
+        }
+
+        let repository = lease.repository;
+        let domain = lease.domain;
+        let epoch = lease.epoch;
+        let at = self.time.cluster_time();
+        let unpublished = self.reuse.get(&(repository, domain)).map_or(0, |reuse| reuse.own_of(client).count());
+        if unpublished + commit.segments.len() > limits::VIEW_SEGMENTS_MAX {
+            return Err(Failure::new(
+                Code::Unavailable,
+                format!(
+                    "{unpublished} index segments of this client must be published first: try again in a few minutes"
+                ),
+            ));
+        }
+
+        let Some(chain) =
+            self.clients.get_mut(client).and_then(|client| Arc::make_mut(client).chains.get_mut(&repository))
+        else {
+            return Err(fenced(&commit.lease));
+        };
+        chain.lease = None;
+        // The commit has adopted all useful packs of the closed leases.
+        let adopted = std::mem::take(&mut chain.left);
+        self.open.remove(&commit.lease);
+
+        let snapshot = SnapshotRecord {
+            id,
+            client: *client,
+            repository,
+            at,
+            epoch,
+            commit: commit.clone(),
+            adopted,
+            more: Default::default(),
+        };
+        chain.snapshots.insert(commit.sequence, snapshot.with_imported(original));
+
+        let tracks_usage = self.cluster_version() >= cluster_version::RETENTION;
+        let reuse = self.reuse.entry((repository, domain)).or_default();
+        reuse.queue_segments(client, &commit.segments);
+        if tracks_usage {
+            reuse.measured.committed = reuse.measured.committed.saturating_add(commit.bytes_stored);
+        }
+        self.sample_usage(repository, domain);
+        Ok(id)
+    }
+
+    /// The outcome of a commit whose lease is not open: it is a snapshot already, or never will be one.
+    pub fn late_commit_outcome(&self, client: &ClientId, commit: &CommitFacts) -> Result<SnapshotId, Failure> {
+        if self.is_committed(client, commit) {
+            probe::sometimes("a commit is proposed again after it was decided");
+            return Ok(SnapshotId(commit.object.hash.0));
+        }
+        probe::sometimes("a commit comes after its lease has ended");
+        Err(self.ended(client, &commit.lease))
+    }
+
+    /// Whether exactly this commit of this client is a snapshot already.
+    fn is_committed(&self, client: &ClientId, commit: &CommitFacts) -> bool {
+        self.chains(client)
+            .any(|chain| chain.snapshots.get(&commit.sequence).is_some_and(|snapshot| snapshot.commit == *commit))
+    }
+}
+
+/// Fails unless a commit fits the open lease under which it was made.
+fn check_fits_lease(lease: &OpenLease, commit: &CommitFacts) -> Result<(), Failure> {
+    let invalid = |message: String| Err(Failure::invalid(message));
+    if commit.sequence != lease.sequence {
+        return invalid(format!(
+            "this commit has sequence number {}, but {} was expected",
+            commit.sequence, lease.sequence
+        ));
+    }
+    if commit.previous != lease.previous {
+        return invalid("this commit does not follow the newest snapshot of its client".into());
+    }
+    if commit.series != lease.series {
+        return invalid("this commit belongs to another series than its lease".into());
+    }
+
+    if commit.object.lease != lease.id {
+        return invalid(format!("the commit object {} belongs to another lease", commit.object));
+    }
+    if commit.segments.len() > limits::SEGMENTS_PER_COMMIT_MAX {
+        return invalid(format!(
+            "a commit adds at most {} index segments, and this one has {}: commit in parts",
+            limits::SEGMENTS_PER_COMMIT_MAX,
+            commit.segments.len()
+        ));
+    }
+    if let Some(foreign) = commit.segments.iter().find(|segment| segment.lease != lease.id) {
+        return invalid(format!("the index segment {foreign} belongs to another lease"));
+    }
+    if commit.segments.iter().collect::<BTreeSet<_>>().len() < commit.segments.len() {
+        return invalid("this commit names an index segment twice".into());
+    }
+    Ok(())
+}

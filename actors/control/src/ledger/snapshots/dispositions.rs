@@ -1,0 +1,388 @@
+//! Dispositions of snapshots: forgetting, undeleting, pinning, expiry and purging. Level 5.
+//!
+//! Invariant: a forgotten snapshot is hidden from lists, health, attestation and the choice of a parent, and its data
+//! is kept until it is purged. A purge is final. Only a signed statement of an admin or owner forgets a snapshot that no
+//! later complete one of its series follows, and the ledger keeps every such statement.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use protocol::{
+    crypto::sign::Signed,
+    failure::Failure,
+    ids::{ClientId, LeaseId, PublicKey, RepositoryId, SeriesId, SnapshotId},
+    record::{Payload, Record, Role, SignedRecord},
+    replicated::{
+        Disposition, DispositionAction, DispositionStatement, Expiry, Forgotten, ForgottenBy, SnapshotRecord,
+        audit::Act, cluster_version,
+    },
+    time::UnixMillis,
+};
+use serde::{Deserialize, Serialize};
+
+use super::lease::Chain;
+use crate::ledger::{Client, Ledger, refused, time::Time};
+
+/// A statement that was applied, with the record that gave its author the owner role.
+pub(in crate::ledger) type Statement = (Signed, Option<SignedRecord>);
+
+/// A series, and whether its imports or its ordinary snapshots are meant. A client chooses its series, so it could
+/// put both into one; neither kind may then displace the other.
+pub(in crate::ledger) type Series = (SeriesId, bool);
+
+pub(in crate::ledger) fn series_of(snapshot: &SnapshotRecord) -> Series {
+    (snapshot.commit.series, snapshot.imported().is_some())
+}
+
+/// Facts about a client that hold back expiry and purging.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::ledger) struct Holds {
+    /// The time at which its recovery kit last gave it new keys.
+    pub recovered: Option<UnixMillis>,
+    /// The snapshot that each guest reads, as far as the client has named it.
+    pub shared: BTreeMap<PublicKey, SnapshotId>,
+}
+
+impl Chain {
+    /// When and by whom the snapshot with this sequence number was forgotten. None if it is visible.
+    pub fn forgotten(&self, sequence: u64) -> Option<&Forgotten> {
+        self.dispositions.get(&sequence)?.forgotten()
+    }
+
+    /// The snapshots that are not forgotten, oldest first.
+    pub fn visible(&self) -> impl DoubleEndedIterator<Item = &SnapshotRecord> {
+        self.snapshots.values().filter(|snapshot| self.forgotten(snapshot.commit.sequence).is_none())
+    }
+
+    /// The sequence number of each series' newest complete snapshot that is listed, itself or through a replacement.
+    fn newest_complete(&self) -> BTreeMap<Series, u64> {
+        let mut newest = BTreeMap::new();
+        for snapshot in self.listed_originals().filter(|snapshot| snapshot.commit.complete) {
+            newest.entry(series_of(snapshot)).or_insert(snapshot.commit.sequence);
+        }
+        newest
+    }
+
+    /// Whether a later complete snapshot of the same series follows this one.
+    pub(in crate::ledger) fn is_followed(&self, sequence: u64, newest: &BTreeMap<Series, u64>) -> bool {
+        let series = self.snapshots.get(&sequence).map(series_of);
+        series.and_then(|series| newest.get(&series)).is_some_and(|newest| *newest > sequence)
+    }
+}
+
+impl Client {
+    /// Sets or clears a disposition, and brings the attestation in line with it.
+    fn set_disposition(&mut self, repository: &RepositoryId, sequence: u64, disposition: Option<Disposition>) {
+        let Some(chain) = self.chains.get_mut(repository) else { return };
+        let Some(id) = chain.snapshots.get(&sequence).map(|snapshot| snapshot.id) else { return };
+        let was = match disposition {
+            Some(disposition) => chain.dispositions.insert(sequence, disposition),
+            None => chain.dispositions.remove(&sequence),
+        };
+        let is_forgotten =
+            |disposition: Option<Disposition>| disposition.is_some_and(|disposition| disposition.forgotten().is_some());
+        match (is_forgotten(was), is_forgotten(disposition)) {
+            (false, true) => self.attestation.forget(repository, &id),
+            (true, false) => self.attestation.attest_again(repository, sequence),
+            _ => {}
+        }
+    }
+
+    /// Whether an open share may read this snapshot. A share that an older client made could be of any snapshot.
+    fn may_share(&self, snapshot: &SnapshotId, now: UnixMillis) -> bool {
+        self.shares.open(now).any(|guest| self.holds.shared.get(guest).is_none_or(|shared| shared == snapshot))
+    }
+
+    /// Sequence numbers of the forgotten snapshots that may be purged now.
+    fn purgeable(&self, repository: &RepositoryId, time: &Time, now: UnixMillis) -> BTreeSet<u64> {
+        let Some(chain) = self.chains.get(repository).filter(|chain| !chain.dispositions.is_empty()) else {
+            return BTreeSet::new();
+        };
+        let newest = chain.newest_complete();
+        let originals: BTreeMap<u64, u64> =
+            chain.replacements().into_iter().map(|(original, current)| (current, original)).collect();
+        let is_due = |snapshot: &&SnapshotRecord| {
+            let sequence = snapshot.commit.sequence;
+            let Some(forgotten) = chain.forgotten(sequence) else { return false };
+            if forgotten.purged.is_some() {
+                return false;
+            }
+            let is_grace_over = Forgotten { at: time.corrected(forgotten.at), ..*forgotten }.grace_ends() <= now;
+            match forgotten.by {
+                ForgottenBy::AdminNow => true,
+                ForgottenBy::Policy(_) => {
+                    let original = originals.get(&sequence).copied().unwrap_or(sequence);
+                    is_grace_over && chain.is_followed(original, &newest) && !self.may_share(&snapshot.id, now)
+                }
+                ForgottenBy::Admin | ForgottenBy::Owner | ForgottenBy::Rebuild => is_grace_over,
+            }
+        };
+        chain.snapshots.values().filter(is_due).map(|snapshot| snapshot.commit.sequence).collect()
+    }
+}
+
+/// The disposition that an action gives to a snapshot.
+fn disposition_after(
+    id: &SnapshotId,
+    disposition: Option<Disposition>,
+    action: DispositionAction,
+    is_admin: bool,
+    at: UnixMillis,
+) -> Result<Option<Disposition>, Failure> {
+    let forgotten = |by| Ok(Some(Disposition::Forgotten(Forgotten { at, by, purged: None })));
+    let refuse = |why: &str| Err(Failure::invalid(format!("snapshot {} {why}", id.short())));
+    let is_purged = disposition.is_some_and(|disposition| disposition.is_purged());
+
+    match (action, disposition) {
+        (DispositionAction::Forget | DispositionAction::ForgetNow, Some(Disposition::Pinned)) => {
+            refuse("is pinned: an admin can remove the pin with `nuthatch snapshot unpin`")
+        }
+        (DispositionAction::Forget | DispositionAction::ForgetNow, _) if is_purged => Ok(disposition),
+        (DispositionAction::ForgetNow, _) => forgotten(ForgottenBy::AdminNow),
+        // Forgetting replaces only an expiry. A snapshot that was forgotten otherwise keeps its author and time.
+        (DispositionAction::Forget, Some(Disposition::Forgotten(known)))
+            if !matches!(known.by, ForgottenBy::Policy(_)) =>
+        {
+            Ok(disposition)
+        }
+        (DispositionAction::Forget, _) => forgotten(if is_admin { ForgottenBy::Admin } else { ForgottenBy::Owner }),
+        (DispositionAction::Undelete | DispositionAction::Pin, _) if is_purged => {
+            refuse("was purged, and cannot be brought back")
+        }
+        (DispositionAction::Pin, Some(Disposition::Forgotten(_))) => {
+            refuse("is forgotten: `nuthatch snapshot undelete` brings it back and pins it")
+        }
+        (
+            DispositionAction::Undelete,
+            Some(Disposition::Forgotten(Forgotten { by: ForgottenBy::Admin | ForgottenBy::AdminNow, .. })),
+        ) if !is_admin => refuse("was forgotten by an admin, so only an admin can bring it back"),
+        (DispositionAction::Undelete | DispositionAction::Pin, _) => Ok(Some(Disposition::Pinned)),
+        (DispositionAction::Unpin, Some(Disposition::Pinned)) => Ok(None),
+        (DispositionAction::Unpin, _) => Ok(disposition),
+    }
+}
+
+impl Ledger {
+    /// Applies a person's statement to all of its snapshots, or to none.
+    pub(in crate::ledger) fn change_disposition(
+        &mut self,
+        signed: &Signed,
+        person: Option<&SignedRecord>,
+    ) -> Result<(), Failure> {
+        let statement = DispositionStatement::open(signed).map_err(refused)?;
+        let DispositionStatement { cluster, incarnation, client, number, action, .. } = statement;
+        if (cluster, incarnation) != (self.cluster, self.incarnation) {
+            return Err(Failure::denied("this statement was signed for another cluster, or before a rebuild"));
+        }
+
+        let admin = self.admin_name(&signed.author);
+        let is_admin = admin.is_some();
+        let by = admin.or_else(|| self.owner_name(person?, &signed.author, &client));
+        let by = by.ok_or_else(|| Failure::denied("only an admin or the machine's owner may change its snapshots"))?;
+        if !is_admin && matches!(action, DispositionAction::ForgetNow | DispositionAction::Unpin) {
+            return Err(Failure::denied("only an admin may remove a pin or skip the grace period"));
+        }
+        if statement.has_replacements() {
+            self.check_may_replace(action, is_admin)?;
+        }
+
+        let at = self.cluster_time();
+        let holder = self.enrolled_mut(&client)?;
+        if holder.statements.get(&number).is_some_and(|(known, _)| known == signed) {
+            return Ok(());
+        }
+        if number != holder.statements.len() as u64 + 1 {
+            return Err(Failure::superseded(
+                "somebody else changed this client's snapshots in the meantime: run the command again",
+            ));
+        }
+
+        let links = holder.check_links(&statement.replacements())?;
+        let mut wanted: BTreeSet<SnapshotId> = statement.snapshots.into_iter().collect();
+        let mut changes = Vec::new();
+        for (repository, chain) in &holder.chains {
+            for (sequence, snapshot) in &chain.snapshots {
+                if !wanted.remove(&snapshot.id) {
+                    continue;
+                }
+                let mut current = chain.dispositions.get(sequence).copied();
+                let is_replaced = links.iter().any(|link| (link.repository, link.original) == (*repository, *sequence));
+                if is_replaced && current == Some(Disposition::Pinned) {
+                    // The replacement gets the pin.
+                    current = None;
+                }
+                let disposition = disposition_after(&snapshot.id, current, action, is_admin, at)?;
+                changes.push((*repository, *sequence, disposition));
+            }
+        }
+        if let Some(unknown) = wanted.first() {
+            return Err(Failure::not_found(format!("this client has no snapshot {}", unknown.short())));
+        }
+
+        for link in &links {
+            holder.add_link(link);
+        }
+        for (repository, sequence, disposition) in &changes {
+            holder.set_disposition(repository, *sequence, *disposition);
+        }
+        let owner_record = if is_admin { None } else { person.cloned() };
+        holder.statements.insert(number, (signed.clone(), owner_record));
+        let name = holder.enrollment.name.clone();
+        // A pin exists nowhere else, so the ledger is backed up soon.
+        self.key_changes += 1;
+        self.record_act(Act::DispositionChanged { by, client, name, action, snapshots: changes.len() as u64 });
+        Ok(())
+    }
+
+    /// Refuses a statement with replacements that an older orchestrator would refuse, or that is not an admin's.
+    fn check_may_replace(&self, action: DispositionAction, is_admin: bool) -> Result<(), Failure> {
+        if self.cluster_version() < cluster_version::REPLACEMENTS {
+            Err(Failure::invalid("replacing snapshots needs nuthatch 0.7.0 on every orchestrator"))
+        } else if !is_admin {
+            Err(Failure::denied("only an admin may let one snapshot take the place of another"))
+        } else if action != DispositionAction::Forget {
+            Err(Failure::invalid("only a statement that forgets snapshots can name their replacements"))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Whether an admin has given up all backups of a client since this time.
+    pub fn is_given_up_since(&self, client: &ClientId, since: UnixMillis) -> bool {
+        let statements = self.clients.get(client).into_iter().flat_map(|holder| holder.statements.values().rev());
+        let of_admins = statements.filter(|(_, owner_record)| owner_record.is_none());
+        let mut opened = of_admins.filter_map(|(signed, _)| DispositionStatement::open(signed).ok());
+        opened.any(|statement| statement.gives_up_all_at() >= Some(since))
+    }
+
+    /// The name of the admin who has this key.
+    pub(in crate::ledger) fn admin_name(&self, key: &PublicKey) -> Option<String> {
+        self.keyset()?.1.admins.iter().find(|admin| admin.key == *key).map(|admin| admin.name.clone())
+    }
+
+    /// The person's name, if an admin's record makes this key the client's owner at present.
+    fn owner_name(&self, signed: &SignedRecord, key: &PublicKey, client: &ClientId) -> Option<String> {
+        let record =
+            Record::open(signed.clone(), &self.cluster).ok().filter(|record| self.is_admin(record.author()))?;
+        let Payload::Person(person) = record.payload() else { return None };
+        let is_owner = person.key == *key && person.role == Some(Role::Owner(*client));
+        (is_owner && self.time.clock() < person.expires).then(|| person.name.clone())
+    }
+
+    /// Applies the result of the retention policy. Snapshots that must not expire are left as they are.
+    pub(in crate::ledger) fn expire(&mut self, expiry: &Expiry) -> Result<(), Failure> {
+        let Expiry { client, repository, policy, expire, restore } = expiry;
+        self.check_policy(*policy)?;
+        let disposition = Disposition::Forgotten(Forgotten {
+            at: self.cluster_time(),
+            by: ForgottenBy::Policy(*policy),
+            purged: None,
+        });
+        let holder = self.enrolled_mut(client)?;
+        let Some(chain) = holder.chains.get(repository) else { return Ok(()) };
+        let newest = chain.newest_complete();
+        let is_expired =
+            |forgotten: &Forgotten| matches!(forgotten.by, ForgottenBy::Policy(_)) && forgotten.purged.is_none();
+
+        // Retention names each snapshot by its original.
+        let replacements = chain.replacements();
+        let current = |original: &u64| replacements.get(original).copied().unwrap_or(*original);
+        let standing_in: BTreeSet<u64> = replacements.values().copied().collect();
+
+        let mut changes = Vec::new();
+        for sequence in restore.iter().map(current) {
+            if chain.forgotten(sequence).is_some_and(is_expired) {
+                changes.push((sequence, None));
+            }
+        }
+        for original in expire.iter().filter(|sequence| !standing_in.contains(sequence)) {
+            let sequence = current(original);
+            if !chain.dispositions.contains_key(&sequence) && chain.is_followed(*original, &newest) {
+                changes.push((sequence, Some(disposition)));
+            }
+        }
+        for (sequence, disposition) in changes {
+            holder.set_disposition(repository, sequence, disposition);
+        }
+        Ok(())
+    }
+
+    /// Purges those of these snapshots that are due, and returns their number.
+    pub(in crate::ledger) fn purge(
+        &mut self,
+        (client, repository): (&ClientId, &RepositoryId),
+        policy: u64,
+        snapshots: &[u64],
+        position: LeaseId,
+    ) -> Result<u64, Failure> {
+        self.check_policy(policy)?;
+        let at = self.cluster_time();
+        let mut due = self.purgeable(client, repository, self.time.clock());
+        let Some(chain) = self.enrolled_mut(client)?.chains.get_mut(repository) else { return Ok(0) };
+        let mut count = 0;
+        for sequence in snapshots {
+            if !due.remove(sequence) {
+                continue;
+            }
+            if let Some(Disposition::Forgotten(forgotten)) = chain.dispositions.get_mut(sequence) {
+                let by = match forgotten.by {
+                    ForgottenBy::Policy(_) => ForgottenBy::Policy(policy),
+                    other => other,
+                };
+                *forgotten = Forgotten { at, by, purged: Some(position) };
+                count += 1;
+            }
+        }
+        Ok(count)
+    }
+
+    /// Fails unless `policy` is the number of the last amendment, so that retention never acts on outdated policies.
+    fn check_policy(&self, policy: u64) -> Result<(), Failure> {
+        if policy == self.policy_entry() {
+            Ok(())
+        } else {
+            Err(Failure::retry("the policies changed while retention was evaluated"))
+        }
+    }
+
+    /// The entry number of the last policy amendment, or 0.
+    pub fn policy_entry(&self) -> u64 {
+        self.amendments(0).next_back().map_or(0, |last| last.entry)
+    }
+
+    /// Sequence numbers of a client's forgotten snapshots that may be purged at `now`.
+    pub fn purgeable(&self, client: &ClientId, repository: &RepositoryId, now: UnixMillis) -> BTreeSet<u64> {
+        self.clients.get(client).map(|holder| holder.purgeable(repository, &self.time, now)).unwrap_or_default()
+    }
+
+    /// The disposition of a snapshot.
+    pub fn disposition_of(&self, snapshot: &SnapshotRecord) -> Option<Disposition> {
+        let chain = self.clients.get(&snapshot.client)?.chains.get(&snapshot.repository)?;
+        chain.dispositions.get(&snapshot.commit.sequence).copied()
+    }
+
+    /// Whether a snapshot is hidden.
+    pub fn is_forgotten(&self, snapshot: &SnapshotRecord) -> bool {
+        self.disposition_of(snapshot).is_some_and(|disposition| disposition.forgotten().is_some())
+    }
+
+    /// The details of all forgotten snapshots of a client.
+    pub fn forgotten(&self, client: &ClientId) -> impl Iterator<Item = &Forgotten> {
+        self.chains(client).flat_map(|chain| chain.dispositions.values()).filter_map(Disposition::forgotten)
+    }
+
+    /// The number of statements about a client's snapshots.
+    pub fn statements(&self, client: &ClientId) -> u64 {
+        self.clients.get(client).map_or(0, |holder| holder.statements.len() as u64)
+    }
+
+    /// The snapshots that a client's open shares read, as far as it has named them.
+    pub fn shared_snapshots(&self, client: &ClientId, now: UnixMillis) -> BTreeSet<SnapshotId> {
+        let Some(holder) = self.clients.get(client) else { return BTreeSet::new() };
+        holder.shares.open(now).filter_map(|guest| holder.holds.shared.get(guest)).copied().collect()
+    }
+
+    /// The time at which a client's recovery kit last gave it new keys.
+    pub fn recovered(&self, client: &ClientId) -> Option<UnixMillis> {
+        self.clients.get(client)?.holds.recovered.map(|at| self.corrected(at))
+    }
+}

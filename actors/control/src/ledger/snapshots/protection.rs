@@ -1,0 +1,79 @@
+//! Finds the newest snapshot that a client could restore, from its chains and their attestation results.
+
+use std::cell::LazyCell;
+
+use protocol::{
+    ids::{ClientId, RepositoryId, SeriesId},
+    replicated::SnapshotRecord,
+    time::UnixMillis,
+};
+
+use crate::ledger::{Client, Ledger};
+
+/// A summary of the snapshots that a client could restore.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Protection {
+    /// The corrected time of the newest complete snapshot with no known missing chunks. An import counts with its
+    /// original time.
+    pub newest: Option<UnixMillis>,
+    /// The same without imports.
+    pub newest_own: Option<UnixMillis>,
+    /// Whether attestation has found all chunks of that snapshot.
+    pub is_present: bool,
+    /// The number of snapshots with missing chunks.
+    pub incomplete: u64,
+    /// Whether a snapshot later than `newest` has missing chunks.
+    pub is_behind: bool,
+}
+
+impl Ledger {
+    /// Summarizes the snapshots that a client could restore.
+    pub fn protection(&self, client: &ClientId) -> Protection {
+        self.protection_by(client, |_| true)
+    }
+
+    /// Summarizes the series that `is_selected` accepts. `incomplete` still counts the snapshots of all series.
+    pub fn protection_by(&self, client: &ClientId, is_selected: impl Fn(&SeriesId) -> bool) -> Protection {
+        let mut protection = Protection::default();
+        let mut newest_incomplete = None;
+        let Some(holder) = self.clients.get(client) else { return protection };
+        for (repository, chain) in &holder.chains {
+            let incomplete = self.incomplete_in(holder, repository);
+            protection.incomplete += incomplete.len() as u64;
+            let last_backups = LazyCell::new(|| chain.last_backup_times());
+
+            let finished = chain.visible().rev().filter(|snapshot| snapshot.commit.complete);
+            for snapshot in finished.filter(|snapshot| is_selected(&snapshot.commit.series)) {
+                let taken_at = Some(self.corrected(snapshot.at).min(snapshot.taken_at()));
+                if incomplete.iter().any(|incomplete| incomplete.snapshot == snapshot.id) {
+                    newest_incomplete = newest_incomplete.max(taken_at);
+                    continue;
+                }
+
+                if taken_at > protection.newest {
+                    protection.newest = taken_at;
+                    protection.is_present = self.is_attested(holder, repository, snapshot);
+                }
+                // Whatever was committed before the newest backup was also taken before it.
+                if snapshot.imported().is_none() {
+                    protection.newest_own = protection.newest_own.max(taken_at);
+                    break;
+                }
+                // A rewritten snapshot stands for its forgotten original, but cannot claim a later time than any backup.
+                let backup_at = last_backups.get(&snapshot.commit.series).map(|at| self.corrected(*at));
+                protection.newest_own = protection.newest_own.max(taken_at.min(backup_at));
+            }
+        }
+        Protection { is_behind: newest_incomplete > protection.newest, ..protection }
+    }
+
+    /// Whether an attestation result that is still valid covers this snapshot.
+    fn is_attested(&self, holder: &Client, repository: &RepositoryId, snapshot: &SnapshotRecord) -> bool {
+        let Some(attest) = holder.attestation.result(repository) else { return false };
+        let is_valid = match self.reuse(repository, &holder.enrollment.domain) {
+            Some(reuse) => reuse.oldest_valid_epoch().is_some_and(|oldest| attest.epoch >= oldest),
+            None => true,
+        };
+        is_valid && attest.through >= snapshot.commit.sequence
+    }
+}
