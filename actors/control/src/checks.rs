@@ -54,14 +54,15 @@ impl CheckedSnapshots {
         live.insert(0, newest);
 
         let is_damaged = |snapshot: &SnapshotRecord| DataState::of(snapshot, attests).missing_chunks() > 0;
+        let is_covered = |snapshot: &SnapshotRecord| !is_damaged(snapshot) || live.contains(snapshot);
         let mut sampled: Vec<SnapshotRecord> = live.iter().take(SAMPLED_SERIES_MAX).cloned().collect();
         // The bound matters only for removed jobs, whose snapshots never expire.
         for newest in newest_of_each_job(&snapshots).into_iter().take(limits::JOBS_MAX + 1) {
-            if !sampled.contains(newest) && (!is_damaged(newest) || live.contains(newest)) {
+            if !sampled.contains(newest) && is_covered(newest) {
                 sampled.push(newest.clone());
             }
         }
-        snapshots.retain(|snapshot| !is_damaged(snapshot) || live.contains(snapshot));
+        snapshots.retain(is_covered);
         Some(Self { repository, verified: snapshots, sampled })
     }
 }

@@ -19,7 +19,7 @@ impl Consent {
     /// The escrow key that the machine uses when its domain requests `asked`.
     pub fn effective_key(&self, asked: Option<EscrowKey>) -> Option<EscrowKey> {
         let follows = self.ownership == Ownership::Company;
-        asked.filter(|_| follows || self.escrow == asked)
+        if follows || self.escrow == asked { asked } else { None }
     }
 }
 

@@ -11,7 +11,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(15);
 /// A shorter measurement says too little.
 const SPAN_MIN: Duration = Duration::from_secs(3);
 
-/// Measures the recent speed of a job.
+/// Measures the recent speed of a backup or restore.
 #[derive(Debug, Clone, Default)]
 pub struct RateWindow {
     /// Times and the bytes done by then, oldest first.
@@ -39,19 +39,19 @@ impl RateWindow {
     }
 }
 
-/// The position of a job that has not outgrown its expected total.
+/// The position of a backup or restore that has not outgrown its expected total.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Completion {
     /// The share that is done, from 0 to 99.
     pub percent: u64,
     /// The expected size of all files.
     pub bytes_expected: u64,
-    /// The time left, unless the job waits or its speed is unknown.
+    /// The time left, unless the run waits or its speed is unknown.
     pub ms_left: Option<u64>,
 }
 
 impl Completion {
-    /// Returns `None` without a total, and once the job has reached it.
+    /// Returns `None` without a total, and once the run has reached it.
     pub fn new(done: u64, expected: Option<u64>, bytes_per_sec: Option<u64>) -> Option<Self> {
         let bytes_expected = expected.filter(|expected| *expected > done)?;
         let percent = (u128::from(done) * 100 / u128::from(bytes_expected)) as u64;
@@ -61,7 +61,9 @@ impl Completion {
 
     /// That of a backup that advances at this rate.
     pub fn of_backup(backup: &RunningBackup, bytes_per_sec: Option<u64>) -> Option<Self> {
-        Self::new(backup.bytes, backup.bytes_expected, bytes_per_sec.filter(|_| backup.waits.is_none()))
+        // The length of a wait is unknown, so a backup that waits has no time left to show.
+        let bytes_per_sec = if backup.waits.is_none() { bytes_per_sec } else { None };
+        Self::new(backup.bytes, backup.bytes_expected, bytes_per_sec)
     }
 
     /// That of a restore.

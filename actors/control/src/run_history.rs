@@ -87,5 +87,5 @@ pub fn list<'a>(
 
 /// The outcome of a listed run. A snapshot alone does not tell whether files are missing in it.
 pub fn outcome(listed: &ListedRun) -> Option<RunOutcome> {
-    listed.number.map(|_| RunOutcome::of(&listed.record.run))
+    listed.number.is_some().then(|| RunOutcome::of(&listed.record.run))
 }

@@ -36,7 +36,7 @@ impl RecordSet {
         }
     }
 
-    /// Whether a silence holds back the alert about a condition.
+    /// Whether a silence suppresses the alert about a condition.
     pub fn is_silenced(&self, condition: &Condition, now: UnixMillis) -> bool {
         condition.client.is_some_and(|client| self.silence(&client, now).is_some())
             && !describe(condition.issue.kind.clone()).is_never_silenced
@@ -62,7 +62,7 @@ impl RecordSet {
     }
 }
 
-/// The names of the kinds that a silence does not hold back.
+/// The names of the kinds that a silence does not suppress.
 pub fn never_silenced() -> Vec<String> {
     let kinds = IssueKind::ALL.into_iter().filter(|kind| describe(kind.clone()).is_never_silenced);
     kinds.map(|kind| kind.to_string()).collect()
@@ -84,7 +84,7 @@ pub fn is_routed_to(target: &Target, condition: &Condition) -> bool {
         return false;
     }
 
-    // An issue that can conceal late clients also matches `late`, and an outage matches each kind that it holds back.
+    // An issue that can conceal late clients also matches `late`, and an outage matches each kind that it withholds.
     let description = describe(issue.kind.clone());
     let hides_lateness = issue.severity == Severity::Critical && description.hides_lateness;
     let is_concealed = |kind: &IssueKind| {
@@ -138,7 +138,7 @@ pub fn changes(
     changes
 }
 
-/// The changes to an alert whose condition holds.
+/// The changes to an alert whose condition is present.
 fn changes_while_holding(
     records: &RecordSet,
     key: Hash,
@@ -166,7 +166,7 @@ fn changes_while_holding(
     changes
 }
 
-/// The change to an alert whose condition does not hold. It is resolved first, and forgotten once that was delivered.
+/// The change to an alert whose condition has ended. It is resolved first, and forgotten once that was delivered.
 fn change_after_end(
     records: &RecordSet,
     key: Hash,

@@ -90,7 +90,8 @@ fn key_certificates((records, ledger): (&RecordSet, &Ledger)) -> Option<HealthIs
 /// The issues of a storage's domains, each with the name of its subject.
 pub(super) fn of_storage((records, ledger): (&RecordSet, &Ledger), storage: &Storage) -> Vec<(String, HealthIssue)> {
     let repository = &storage.repository;
-    let is_scheduled = ledger.prune_schedule(repository).1.is_some();
+    let (_, schedule) = ledger.prune_schedule(repository);
+    let is_scheduled = schedule.is_some();
     let mut issues = Vec::new();
     for ((_, id), reuse) in ledger.reuses().filter(|((stored_in, _), _)| stored_in == repository) {
         let Some(domain) = records.domain(id) else { continue };

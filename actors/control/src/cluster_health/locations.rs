@@ -85,7 +85,10 @@ impl LocationCase<'_> {
 
     /// The issue of a location that is short of space but still accepts uploads.
     fn shortage(&self) -> Option<HealthIssue> {
-        let space = self.space.filter(|_| !self.findings.reading.is_full)?;
+        if self.findings.reading.is_full {
+            return None;
+        }
+        let space = self.space?;
         let is_used_up = space::shortage(&space, self.stored)? == Severity::Critical;
         let ample = space::ample_capacity(&space, self.stored);
         Some(problem::storages::short_of_space(self.subject(), &space, is_used_up, ample))
@@ -102,8 +105,10 @@ impl LocationCase<'_> {
     /// The issue of a copy whose credential can destroy an object at once. A primary is instead tested by each prune
     /// run, which then stops.
     fn deletion(&self) -> Option<HealthIssue> {
-        let protection = self.state.protection.as_ref().filter(|_| !self.is_primary)?;
-        let DeleteProtection::Immediate(why) = protection else { return None };
+        if self.is_primary {
+            return None;
+        }
+        let Some(DeleteProtection::Immediate(why)) = &self.state.protection else { return None };
         Some(problem::copies::deletes_at_once(self.name(), why))
     }
 }

@@ -66,9 +66,11 @@ impl<'a> ClusterView<'a> {
 
     /// The state of the storages, as the leader or else the most up-to-date orchestrator reports it.
     pub fn storages(&self) -> Vec<StorageHealth> {
-        let reports = self
-            .statuses()
-            .filter_map(|(node, it)| Some(((it.leader == Some(node.voter), it.applied), it.storages()?)));
+        let reports = self.statuses().filter_map(|(node, status)| {
+            let is_leader = status.leader == Some(node.voter);
+            let rank = (is_leader, status.applied);
+            Some((rank, status.storages()?))
+        });
         reports.max_by_key(|(rank, _)| *rank).map(|(_, storages)| storages).unwrap_or_default()
     }
 

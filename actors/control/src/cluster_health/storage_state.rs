@@ -120,7 +120,8 @@ fn add_or_merge(issues: &mut Vec<(String, HealthIssue)>, about: String, issue: H
 /// An issue for each domain whose last prune run has stopped early, if the storage's prunes are scheduled.
 fn stopped_prunes((records, ledger): (&RecordSet, &Ledger), storage: &StorageCopies) -> Vec<(String, HealthIssue)> {
     // A run that an admin started by hand reports to that admin.
-    if ledger.prune_schedule(&storage.repository).1.is_none() {
+    let (_, schedule) = ledger.prune_schedule(&storage.repository);
+    if schedule.is_none() {
         return Vec::new();
     }
     let domains = ledger.reuses().filter(|((repository, _), _)| *repository == storage.repository);

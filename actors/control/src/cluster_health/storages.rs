@@ -19,7 +19,9 @@ pub(super) fn state(view: &ClusterView<'_>, answers: &Answers, issues: &mut Clus
         issues.add(problem::storages::full(name)).about(name);
     }
     for (about, issue) in storages.into_iter().flat_map(|storage| storage.issues) {
-        if !(matches!(issue.kind, IssueKind::StorageLow | IssueKind::StorageFull) && full.contains(&about)) {
+        let is_about_space = matches!(issue.kind, IssueKind::StorageLow | IssueKind::StorageFull);
+        let is_already_reported = is_about_space && full.contains(&about);
+        if !is_already_reported {
             issues.add(issue).about(&about);
         }
     }
@@ -31,7 +33,8 @@ pub(super) fn reachability(view: &ClusterView<'_>, answers: &Answers, issues: &m
     let mut unreachable: BTreeMap<&str, (&str, Vec<&str>)> = BTreeMap::new();
     for ((node, _), seen) in view.nodes.iter().zip(&answers.examinations) {
         for storage in seen.iter().flat_map(|seen| &seen.unreachable) {
-            unreachable.entry(&storage.storage).or_insert((storage.why.as_str(), Vec::new())).1.push(&node.name);
+            let (_, names) = unreachable.entry(&storage.storage).or_insert((storage.why.as_str(), Vec::new()));
+            names.push(&node.name);
         }
     }
     let answering_count = answers.examinations.iter().flatten().count();

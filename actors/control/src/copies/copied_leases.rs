@@ -34,7 +34,10 @@ impl CopiedLeases {
         // A round that cannot copy a commit holds back those of the purged snapshots too.
         let lacks_commit = damage.keys().any(|key| matches!(key.prefix, ObjectPrefix::Snapshot(_)));
         let may_have_held_back = lacks_commit || damage.unlisted_objects > 0 || damage.has_unlisted_snapshots;
-        let Some(round) = state.round.filter(|_| !may_have_held_back) else { return copied };
+        if may_have_held_back {
+            return copied;
+        }
+        let Some(round) = state.round else { return copied };
 
         let is_restorable = |snapshot: &&SnapshotRecord| holdings.restorable_in(ledger, snapshot) == Restorable::Yes;
         for client in ledger.enrollments().map(|enrollment| &enrollment.client) {
@@ -49,6 +52,7 @@ impl CopiedLeases {
 
     /// Whether the round has copied the objects of this lease. A publisher's claim may last for any time.
     pub fn contains(&self, lease: LeaseId) -> bool {
-        self.committed.contains(&lease) || !lease.is_claim() && Some(lease) <= self.through
+        let is_below_floors = !lease.is_claim() && Some(lease) <= self.through;
+        self.committed.contains(&lease) || is_below_floors
     }
 }

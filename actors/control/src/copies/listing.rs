@@ -49,7 +49,9 @@ impl Object {
             ("pruned", name) => (Directory::Pruned(domain.parse().ok()?), name),
             _ => return None,
         };
-        Some(Self { directory, name: name.parse().ok()? }).filter(|object| object.to_string() == path)
+        let object = Self { directory, name: name.parse().ok()? };
+        let is_canonical_path = object.to_string() == path;
+        is_canonical_path.then_some(object)
     }
 
     /// Its key, unless it is a record.

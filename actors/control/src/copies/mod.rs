@@ -117,7 +117,8 @@ pub fn newest_copied<'a>(
             let is_kept = forgotten
                 .is_none_or(|forgotten| forgotten.purged.is_none() && matches!(forgotten.by, ForgottenBy::Policy(_)));
             let is_copied = copies.iter().any(|copy| copy.restorable_in(ledger, snapshot) == Restorable::Yes);
-            if is_copied && is_kept && snapshot.commit.complete && !never_stored.contains(&snapshot.id) {
+            let is_whole = snapshot.commit.complete && !never_stored.contains(&snapshot.id);
+            if is_copied && is_kept && is_whole {
                 candidates.push(snapshot);
                 // Whatever was committed before the newest backup was also taken before it.
                 if snapshot.imported().is_none() {
@@ -140,7 +141,8 @@ pub fn check_change(ledger: &Ledger, known: &Storage, new: &Storage) -> Result<(
     }
     let primary = new.primary();
     let progress = ledger.location_state(&new.repository, primary.slot).progress;
-    if primary.slot != known.primary().slot && progress.is_some_and(|progress| progress.phase == CopyPhase::Deleting) {
+    let is_promotion = primary.slot != known.primary().slot;
+    if is_promotion && progress.is_some_and(|progress| progress.phase == CopyPhase::Deleting) {
         return Err(Failure::retry(format!(
             "pruned objects are being deleted from {:?}: promote it when {} shows that this has ended",
             primary.storage.name,

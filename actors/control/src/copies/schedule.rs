@@ -66,7 +66,7 @@ pub fn is_just_promoted(primary: &Location, now: UnixMillis) -> bool {
     primary.since > UnixMillis(0) && now < primary.since.plus_secs(DAY_SECS)
 }
 
-/// Whether a round is due: at once for a new copy or leader, on request or after an error, and otherwise after a pause
+/// Whether a round is due: at once for a new copy or leader, on request or after an error, and otherwise after a delay
 /// that depends on the changes in the primary.
 fn is_round_due(location: &Location, state: &LocationState, facts: Facts) -> bool {
     let (Some(round), Some(listing)) = (state.round, facts.listing) else { return true };
@@ -78,7 +78,8 @@ fn is_round_due(location: &Location, state: &LocationState, facts: Facts) -> boo
     // A working copy must not become late merely because no round was due.
     let pause = pause.min(location.settings.max_age_secs / 2);
     let pause = pause.max(listing.as_secs() * LISTING_FACTOR).max(PAUSE_SECS_MIN);
-    state.requested > state.answered || state.error.is_some() || round.began.plus_secs(pause) <= facts.now
+    let is_requested = state.requested > state.answered;
+    is_requested || state.error.is_some() || round.began.plus_secs(pause) <= facts.now
 }
 
 /// Whether a sweep is requested or due by its interval. One that had a problem is repeated after a day, or with the

@@ -76,7 +76,9 @@ impl Case<'_> {
     /// The revision that added exclusions directly after a held snapshot, if a program is too old to account for them.
     fn unstated_exclusion(&self, (records, ledger): (&RecordSet, &Ledger), snapshot: &Held) -> Option<u64> {
         let agent = self.report.map(|report| report.agent.as_str());
-        if !is_older(agent, &EXCLUSIONS_STATED_SINCE) && ledger.cluster_version() >= cluster_version::FINDINGS {
+        let are_exclusions_stated =
+            !is_older(agent, &EXCLUSIONS_STATED_SINCE) && ledger.cluster_version() >= cluster_version::FINDINGS;
+        if are_exclusions_stated {
             return None;
         }
         let between = (ledger.corrected(snapshot.at), ledger.corrected(snapshot.plain_successor?));

@@ -174,9 +174,13 @@ impl Judge {
             health.more.set(verdict::BEFORE_FAILURES, &EarlierGood { at: jobs.before_failures });
         }
         crate::escrow::mark_recovery_key(&mut health, records.domain(&enrollment.domain));
-        let locations = &self.observed.copies;
-        let copied = (!locations.is_empty())
-            .then(|| self.summaries.newest_copied(locations, ledger, client).map(|at| ledger.corrected(at)));
+        let storages_with_copies = &self.observed.copies;
+        let copied = if storages_with_copies.is_empty() {
+            None
+        } else {
+            let newest_copied = self.summaries.newest_copied(storages_with_copies, ledger, client);
+            Some(newest_copied.map(|at| ledger.corrected(at)))
+        };
         let health = health.with_silence(silence).with_running(case.running).with_newest_copied(copied);
         Some((health.with_jobs(&jobs.named), terms))
     }
@@ -214,7 +218,7 @@ impl Judge {
             is_report_lost: reported.is_none() && predates_rebuild && !is_locked_out,
             joined: ledger.corrected(enrollment.at),
             is_locked_out,
-            running: self.observed.running.get(client).copied().filter(|_| is_running),
+            running: if is_running { self.observed.running.get(client).copied() } else { None },
             now,
         }
     }

@@ -34,35 +34,43 @@ impl Read {
 pub struct Sighting {
     /// The last read that the storage has answered.
     last: Read,
-    /// The time of the last attempt, and whether the storage answered.
-    tried: (Duration, bool),
-    /// The latest lease of a genuine commit, and when that was first seen.
-    latest: (Option<LeaseId>, Duration),
+    /// The time of the last attempt to read.
+    tried_at: Duration,
+    /// Whether the storage answered that attempt.
+    was_answered: bool,
+    /// The latest lease of a genuine commit.
+    latest_lease: Option<LeaseId>,
+    /// The time at which that commit was first seen.
+    latest_seen_at: Duration,
 }
 
 impl Sighting {
     /// Starts observing at `now`.
     pub fn new(now: Duration) -> Self {
-        Self { last: Read::Nothing, tried: (now, true), latest: (None, now) }
+        Self { last: Read::Nothing, tried_at: now, was_answered: true, latest_lease: None, latest_seen_at: now }
     }
 
     /// The time of the next read: `wait` after the last one, sooner if the storage did not answer, and immediately if
     /// the commit under the lease `newest` may clear a health issue.
     pub fn due(&self, newest: Option<LeaseId>, overdue: Option<Duration>, wait: Duration) -> Duration {
         let may_end = newest != self.last.lease() && (self.is_unfounded() || self.is_late(overdue));
-        match self.tried {
-            (at, false) => at + wait.min(RETRY),
-            _ if may_end => Duration::ZERO,
-            (at, true) => at + wait,
+        if !self.was_answered {
+            self.tried_at + wait.min(RETRY)
+        } else if may_end {
+            Duration::ZERO
+        } else {
+            self.tried_at + wait
         }
     }
 
     /// Records a read. `None` means that the storage did not answer.
     pub fn note(&mut self, read: Option<Read>, now: Duration) {
         self.last = read.unwrap_or(self.last);
-        self.tried = (now, read.is_some());
-        if matches!(self.last, Read::Genuine(lease) if Some(lease) > self.latest.0) {
-            self.latest = (self.last.lease(), now);
+        self.tried_at = now;
+        self.was_answered = read.is_some();
+        if matches!(self.last, Read::Genuine(lease) if Some(lease) > self.latest_lease) {
+            self.latest_lease = self.last.lease();
+            self.latest_seen_at = now;
         }
     }
 
@@ -74,7 +82,7 @@ impl Sighting {
     /// Whether reads have found no new commit for longer than `overdue`. Unanswered reads count, because a dishonest
     /// leader could name an unreachable storage.
     pub fn is_late(&self, overdue: Option<Duration>) -> bool {
-        overdue.is_some_and(|overdue| self.tried.0.saturating_sub(self.latest.1) > overdue)
+        overdue.is_some_and(|overdue| self.tried_at.saturating_sub(self.latest_seen_at) > overdue)
     }
 }
 

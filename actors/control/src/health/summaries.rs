@@ -126,6 +126,7 @@ impl Summaries {
         });
         if let Some(LastGood::BeforeFailures(at)) = health.map(|health| MachineVerdict::of(health).last_good) {
             let age = at.map_or(Activity::DAYS, |at| activity.today.saturating_sub(at.day()));
+            // Bit `n` stands for the day `n` days ago, so this clears the days after the last good backup.
             activity.good &= u32::MAX << age.min(Activity::DAYS);
         }
         activity

@@ -25,7 +25,7 @@ pub struct IssueDescription {
     /// Whether it is alerted despite a silence. Such an issue is about the stored snapshots, which a machine's absence
     /// does not explain, and waiting can make the loss permanent.
     pub is_never_silenced: bool,
-    /// Whether it prevents the detection of late clients, or holds back their alerts, when it is critical.
+    /// Whether it prevents the detection of late clients, or withholds their alerts, when it is critical.
     pub hides_lateness: bool,
     /// Whether a machine only has it because its storage does, which has one alert for all machines.
     pub is_of_storage: bool,

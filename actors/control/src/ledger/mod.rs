@@ -152,7 +152,7 @@ struct Client {
     results: Results,
     /// The signed statements about its snapshots, by their numbers from 1.
     statements: BTreeMap<u64, Statement>,
-    /// Facts that hold back the expiry of its snapshots.
+    /// Facts that keep its snapshots from expiring.
     holds: Holds,
     /// The recent days on which its backups failed.
     failed_days: FailedDays,

@@ -30,7 +30,8 @@ impl Ledger {
 
     /// A value that stays equal for as long as `corrected` gives the same results.
     pub fn correction_stamp(&self) -> Option<u64> {
-        self.applied.filter(|_| self.time.is_ahead())
+        // Timestamps are corrected only while the cluster time is ahead, and then any entry may add a clock reading.
+        if self.time.is_ahead() { self.applied } else { None }
     }
 
     /// The repositories in which a client has had a lease.

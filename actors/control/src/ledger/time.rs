@@ -110,7 +110,8 @@ impl Time {
     pub fn corrected(&self, date: UnixMillis) -> UnixMillis {
         let Some(first) = self.readings.first() else { return date };
         let after = self.readings.partition_point(|reading| reading.cluster_time <= date);
-        let corrected = match after.checked_sub(1).and_then(|index| self.readings.get(index)) {
+        let last_reading_before = after.checked_sub(1).and_then(|index| self.readings.get(index));
+        let corrected = match last_reading_before {
             Some(reading) => reading.clock,
             None => self.corrected_before(first, date),
         };

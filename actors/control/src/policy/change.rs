@@ -90,8 +90,9 @@ impl Change {
             }
             if name == "exclude" {
                 // The editor rewrites the whole list to change its order, which must not give a pattern to other jobs.
-                let added = edits.iter().filter(|_| !is_rewritten).filter_map(|edit| edit.added_item());
-                update_main_only(settings, &Vec::from_iter(added));
+                let added_for_all_jobs =
+                    if is_rewritten { Vec::new() } else { edits.iter().filter_map(|edit| edit.added_item()).collect() };
+                update_main_only(settings, &added_for_all_jobs);
             }
         }
         layer.paths.retain(|_, settings| !settings.is_empty());

@@ -111,7 +111,7 @@ pub(super) const KEPT_DIRECTORIES: &[KeptDirectory] = &[
     kept("/Users/*/Library/Caches", 0),
 ];
 
-/// Patterns of earlier releases, each with the patterns that do its job now.
+/// Patterns of earlier releases, each with the patterns that have taken its place.
 const REPLACED: &[(&str, &[&str])] = &[
     ("*.ost", &[OUTLOOK_CACHES]),
     (DOCKER_OVERLAY, &[DOCKER_OVERLAY, DOCKER_REST, ROOTLESS_DOCKER, CONTAINERD]),
@@ -198,7 +198,7 @@ pub(super) fn correct_copies(added: &[String]) -> Cow<'_, [String]> {
     let mut corrected: Vec<String> = Vec::new();
     for pattern in added.iter().map(String::as_str) {
         let own = [pattern];
-        let replaced = replacements(pattern).filter(|_| copied.contains(&pattern));
+        let replaced = if copied.contains(&pattern) { replacements(pattern) } else { None };
         for pattern in replaced.unwrap_or(&own) {
             if !corrected.iter().any(|known| known == pattern) {
                 corrected.push((*pattern).into());

@@ -130,7 +130,10 @@ impl Field {
         {
             return stored;
         }
-        self.parse(text).err().and_then(|_| self.converted(text).ok()).unwrap_or_else(|| text.into())
+        if self.parse(text).is_ok() {
+            return text.into();
+        }
+        self.converted(text).unwrap_or_else(|_| text.into())
     }
 
     /// Trims a value, converts it to its stored form unless it has that form already, and validates the result.

@@ -62,7 +62,10 @@ pub fn windows_pattern(text: &str) -> Option<String> {
 pub fn shown_value(text: &str) -> String {
     let (sign, body) = split_sign(text);
     // An escape would turn into a separator.
-    let Some(bytes) = path::to_windows(Path::new(body)).filter(|_| !body.contains('\\')) else { return text.into() };
+    if body.contains('\\') {
+        return text.into();
+    }
+    let Some(bytes) = path::to_windows(Path::new(body)) else { return text.into() };
     let end = if body.ends_with('/') && !bytes.ends_with(b"\\") { "\\" } else { "" };
     format!("{sign}{}{end}", String::from_utf8_lossy(&bytes))
 }

@@ -164,8 +164,11 @@ impl Chunks {
         let mut state = was | if need.is_node { NODE } else { 0 };
         // Clients are marked one after the other, so another client in the row means that this one has not counted
         // the chunk yet. If that client keeps the chunk too, it is shared.
-        if need.is_kept && (was & KEPT == 0 || was & CLIENT != client) {
-            state = state & !CLIENT | client | KEPT | if was & KEPT == 0 { 0 } else { SHARED };
+        let was_kept = was & KEPT != 0;
+        let is_counted_for_client = was_kept && was & CLIENT == client;
+        if need.is_kept && !is_counted_for_client {
+            let shared = if was_kept { SHARED } else { 0 };
+            state = (state & !CLIENT) | client | KEPT | shared;
             client_bytes.resize(client_bytes.len().max(client as usize), 0);
             client_bytes[need.client as usize] += len;
         } else if was & CLIENT == 0 {

@@ -184,7 +184,8 @@ impl Tallies {
                 let unused_min = if repacking.spares_mostly_needed { tally.useful() } else { 1 };
                 // A damaged pack that stays only for its older key is rebuilt from the copies under newer keys.
                 let is_repair = if pack.is_suspect { !tally.is_irreplaceable } else { tally.is_unindexed };
-                if is_repair || !pack.is_suspect && tally.unused() >= unused_min {
+                let is_worth_repacking = !pack.is_suspect && tally.unused() >= unused_min;
+                if is_repair || is_worth_repacking {
                     let useful_permille = (tally.useful() * 1000 / u64::from(tally.all)) as u16;
                     candidates.push((!is_repair, useful_permille, number));
                 }
@@ -208,7 +209,10 @@ impl Tallies {
             usage.unused -= tally.unused();
             usage.freeable += tally.unused();
             usage.to_copy += tally.useful();
-            if plan.dead.len() + plan.sources.len() >= packs_max || copied >= limits::PRUNE_COPY_BYTES_MAX {
+            // The loop goes on after the batch is full, so that the usage includes the work of later batches.
+            let is_batch_full =
+                plan.dead.len() + plan.sources.len() >= packs_max || copied >= limits::PRUNE_COPY_BYTES_MAX;
+            if is_batch_full {
                 plan.more = true;
                 continue;
             }

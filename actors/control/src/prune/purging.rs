@@ -84,7 +84,8 @@ impl InheritedSnapshots {
         now: UnixMillis,
     ) -> Option<Self> {
         let promoted_at = records.storage(repository)?.primary().since;
-        if !ledger.is_rebuilt() && promoted_at == UnixMillis(0) {
+        let has_had_takeover = ledger.is_rebuilt() || promoted_at != UnixMillis(0);
+        if !has_had_takeover {
             return None;
         }
         let predates_rebuild = |incarnation: u32| incarnation < ledger.incarnation();

@@ -167,6 +167,7 @@ fn revisions(records: &RecordSet, ledger: &Ledger, period: ReportPeriod) -> Vec<
             return revisions;
         }
     }
+    // Before the first revision, the defaults were in force.
     if index_of(oldest).is_some_and(|index| index.number == 1) {
         revisions.push(Revision { since: UnixMillis(0), index: None });
     }

@@ -144,8 +144,8 @@ fn excluded_mounts<'a>(snapshot: &'a Measured<'_>) -> &'a [u64] {
     snapshot.excluded.as_ref().map_or(&[], |excluded| &excluded.mounts)
 }
 
-/// Finds the snapshot with which a series has halved soon after the one at `index`. The result is an offset from `index
-/// + 1`, or `None` if the series has not shrunk suddenly.
+/// Finds the snapshot with which a series has halved soon after the one at `index`. The result is an offset from
+/// `index + 1`, or `None` if the series has not shrunk suddenly.
 pub(super) fn cause_of_shrinking(series: &[Measured<'_>], index: usize) -> Option<usize> {
     let soon_after = with_expected_sizes(series, index).take(SUDDEN_BACKUPS);
     let mut comparable = soon_after.take_while(|(later, _)| !later.is_correction);
@@ -278,9 +278,9 @@ impl Holds {
     /// Holds the snapshots from which a change of the policy has left almost nothing, until that is undone.
     fn add_mostly_excluded(&mut self, series: &[Measured<'_>], released: Option<LeaseId>) {
         let mut held = Vec::new();
-        for (index, after) in
-            series.iter().enumerate().filter(|(_, snapshot)| Some(snapshot.record.commit.lease) > released)
-        {
+        let unreleased =
+            series.iter().enumerate().filter(|(_, snapshot)| Some(snapshot.record.commit.lease) > released);
+        for (index, after) in unreleased {
             let Some(excluded) = &after.excluded else { continue };
             let Some(before) = series[..index].iter().rfind(|earlier| earlier.sequence() == excluded.base) else {
                 continue;
@@ -317,7 +317,8 @@ impl Holds {
         for (index, before) in series.iter().enumerate().filter(|(_, snapshot)| snapshot.is_judged) {
             let Some(cause) = cause_of_shrinking(series, index) else { continue };
             let shrunk = &series[index + 1 + cause];
-            if Some(shrunk.record.commit.lease) <= released || is_return(&series[index + cause], shrunk) {
+            let is_released = Some(shrunk.record.commit.lease) <= released;
+            if is_released || is_return(&series[index + cause], shrunk) {
                 continue;
             }
 
@@ -340,7 +341,8 @@ impl Holds {
         for (index, before) in series.iter().enumerate().filter(|(_, it)| it.is_judged) {
             let Some(bytes) = bytes_with_disk_back(series, index) else { continue };
             let back = series[index + 2..].iter().filter(|it| it.extent.size.bytes >= bytes);
-            if Some(series[index + 1].record.commit.lease) > released && self.needs_hold(before, back) {
+            let is_released = Some(series[index + 1].record.commit.lease) <= released;
+            if !is_released && self.needs_hold(before, back) {
                 held.push((before.record.id, Reason::BeforeMissingSource));
             }
         }

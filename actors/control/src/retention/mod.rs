@@ -141,6 +141,7 @@ impl History {
         let accepted = if accepting.is_empty() {
             records.accepted_imports(client)
         } else {
+            // A preview accepts the imports of every lease.
             Some(LeaseId { incarnation: u32::MAX, index: u64::MAX })
         };
         if let Some((name, _)) = overrides.iter().find(|(name, _)| !depends_on(name)) {
@@ -377,7 +378,7 @@ impl History {
             let reasons = match self.keep.keep(&series) {
                 None => vec![BTreeSet::from([Reason::RemovedJob]); dated.len()],
                 Some(keep) if is_import => {
-                    let backups = by_series.get(&(repository, series, false)).filter(|_| self.has_rewrites);
+                    let backups = if self.has_rewrites { by_series.get(&(repository, series, false)) } else { None };
                     keep.reasons_of_imports(dated, backups.map_or(&[][..], |(_, backups)| backups))
                 }
                 Some(keep) => keep.reasons(dated),

@@ -273,6 +273,7 @@ impl Keep {
                     kept.push((*index, reason));
                 }
             } else if position + 1 == good.len() && reason != Reason::LastDay {
+                // The rule has periods to spare, so the oldest snapshot stays too, as it does in restic.
                 kept.push((*index, Reason::Oldest));
             }
         }

@@ -294,7 +294,9 @@ impl Tracker {
     /// Whether most of a snapshot's new data is that of an earlier one.
     fn is_return(&self, step: &Step<'_>, change: Change) -> bool {
         self.bases.iter().any(|base| {
-            let regained = base.missing.saturating_sub(Self::missing(self.measure, step, base).unwrap_or(u64::MAX));
+            // A base that was not compared has regained nothing.
+            let missing_now = Self::missing(self.measure, step, base).unwrap_or(u64::MAX);
+            let regained = base.missing.saturating_sub(missing_now);
             regained >= base.size.div_ceil(NOTABLE_PARTS) && regained >= change.gained / 2
         })
     }
@@ -327,7 +329,8 @@ impl Tracker {
         let is_same_kind = |other: &Base| std::mem::discriminant(&other.state) == std::mem::discriminant(&base.state);
         let same_kind: Vec<usize> = (0..self.bases.len()).filter(|index| is_same_kind(&self.bases[*index])).collect();
         if same_kind.len() >= BASES_MAX {
-            self.bases.remove(same_kind[usize::from(matches!(base.state, State::Watched(_)))]);
+            let evicted = if matches!(base.state, State::Watched(_)) { same_kind[1] } else { same_kind[0] };
+            self.bases.remove(evicted);
         }
         self.bases.push(base);
     }
@@ -341,7 +344,8 @@ impl Tracker {
             if let State::Watched(watch) = &mut base.state {
                 watch.lost = watch.lost.saturating_add(change.unusual_loss(watch.usual)).min(missing);
             }
-            if missing <= base.size / 10 {
+            let is_data_back = missing <= base.size / 10;
+            if is_data_back {
                 back.push(base.sequence);
             }
         }
@@ -367,7 +371,9 @@ impl Tracker {
 
         let mut first = None;
         for base in self.bases.iter_mut().filter(|base| matches!(base.state, State::Watched(_))) {
-            first = first.or(base.has_lost_most().then_some(base.sequence));
+            if first.is_none() && base.has_lost_most() {
+                first = Some(base.sequence);
+            }
             if let Some(first) = first {
                 base.state = if step.is_released { State::Passed } else { State::Held { first } };
             }

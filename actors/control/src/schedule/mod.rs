@@ -189,7 +189,8 @@ impl Timetable {
     /// The timetable of a client, whose slots are up to `jitter` after the calendar's times.
     pub fn new(schedule: Schedule, zone: TimeZone, windows: Vec<Window>, jitter: Duration, client: &ClientId) -> Self {
         let seed = client.0.iter().take(8).fold(0, |seed, byte| seed << 8 | u64::from(*byte));
-        Self { schedule, zone, windows, jitter_seed: seed, offset: seed % jitter.as_secs().saturating_add(1) * 1000 }
+        let offset_secs = seed % jitter.as_secs().saturating_add(1);
+        Self { schedule, zone, windows, jitter_seed: seed, offset: offset_secs * 1000 }
     }
 
     /// This client's delay for work that the whole fleet would otherwise start at once.
@@ -209,7 +210,8 @@ impl Timetable {
                 let at = UnixMillis(at.0.saturating_sub(self.offset));
                 let shown = std::iter::successors(calendar.after(civil(&self.zone, at)), |last| calendar.after(*last));
                 // In the repeated hour of a daylight saving change, a later local time can be an earlier instant.
-                shown.map_while(|shown| instant(&self.zone, shown)).find(|slot| *slot > at)?.0.checked_add(self.offset)
+                let slot = shown.map_while(|shown| instant(&self.zone, shown)).find(|slot| *slot > at)?;
+                slot.0.checked_add(self.offset)
             }
         };
         self.schedule.rules.iter().filter_map(after).min().map(UnixMillis)
@@ -262,7 +264,9 @@ impl Timetable {
             let next = self.slot_after(now).map(|next| self.open_from(next));
             next.zip(overdue()).is_some_and(|(next, overdue)| next > covered.plus_secs(overdue.as_secs()))
         };
-        if slot.is_some_and(|slot| slot <= now && !self.is_missed(slot, runs) && !is_too_late()) {
+        // A change of the timetable creates no slots in the past.
+        let skips_past_slot = slot.is_some_and(|slot| slot <= now && !self.is_missed(slot, runs) && !is_too_late());
+        if skips_past_slot {
             runs.covered = Some(now);
             slot = self.slot_after(now);
         }

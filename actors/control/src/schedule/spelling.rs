@@ -105,7 +105,10 @@ pub fn window(text: &str) -> Result<String, String> {
     if hours.is_empty() {
         return Ok(days);
     }
-    let ends = hours.split_once('-').or_else(|| hours.split_once("..")).filter(|_| !hours.contains([',', ' ']));
+    if hours.contains([',', ' ']) {
+        return Err(wrong());
+    }
+    let ends = hours.split_once('-').or_else(|| hours.split_once(".."));
     let (opens, closes) = ends.ok_or_else(wrong)?;
     Ok(format!("{days} {}-{}", time_of_day(opens)?, time_of_day(closes)?).trim_start().into())
 }

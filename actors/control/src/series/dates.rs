@@ -135,7 +135,9 @@ fn field(text: &str, letter: char, year: u64) -> Option<&str> {
         }
         'b' => after_name(text, MONTHS),
         'a' => after_name(text, WEEKDAYS),
-        'A' => after_name(text, WEEKDAYS).filter(|_| word(text).len() > 3),
+        // A weekday that is written in full.
+        'A' if word(text).len() > 3 => after_name(text, WEEKDAYS),
+        'A' => None,
         '/' => text.strip_prefix(SEPARATORS),
         '?' => Some(text.trim_start_matches(SEPARATORS)),
         // The end of a number.

@@ -1,6 +1,6 @@
-//! Sorts the snapshots of another backup program into series, so that each of its jobs has one.
+//! Sorts the snapshots of another backup program into series, so that each backup set up there has one.
 //!
-//! Tags keep jobs apart as they do for backups. A date or a random part in a path does not, unless the date names
+//! Tags keep series apart as they do for backups. A date or a random part in a path does not, unless the date names
 //! the source folder. In doubt two snapshots get different series, because retention then keeps both.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -95,7 +95,7 @@ fn positions_by<K: Ord>(originals: &[Original], key: impl Fn(usize) -> K) -> Vec
     positions.into_values().collect()
 }
 
-/// The traits that tell these snapshots apart. A single job has none, and so keeps the series of earlier releases.
+/// The traits that tell these snapshots apart. Snapshots of one thing have none, and so keep the series of earlier releases.
 fn labels(history: &[&Traits], is_stream: bool) -> Labels {
     let mut labels: Labels = history.windows(2).flat_map(|pair| pair[0].rival_words(pair[1])).collect();
     if is_stream {
@@ -213,7 +213,8 @@ fn looks_random(token: &str) -> bool {
     let is_lower = word.chars().skip(1).all(char::is_lowercase) && word.chars().all(char::is_alphabetic);
     let is_upper = word.chars().all(char::is_uppercase);
     let has_long_number = !word.is_empty() && token.len() - word.len() > RANDOM_LEN_MIN;
-    token.len() >= RANDOM_LEN_MIN && token.is_ascii() && (!is_lower && !is_upper || has_long_number)
+    let is_ordinary_word = is_lower || is_upper;
+    token.len() >= RANDOM_LEN_MIN && token.is_ascii() && (!is_ordinary_word || has_long_number)
 }
 
 fn is_temporary(path: &str) -> bool {

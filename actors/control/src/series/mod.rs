@@ -130,9 +130,9 @@ impl Series {
         // One backup by hand, without the usual tag or with other exclusions, does not take over the series.
         let is_stray =
             newest.traits.has_only_tags_of(traits) && earlier.iter().all(|member| member.traits != newest.traits);
-        is_alike(newest)
-            || is_stray && earlier.first().is_some_and(is_alike)
-            || self.labels() == wanted && (!wanted.is_empty() || earlier.iter().any(is_alike))
+        let fits_member_before_stray = is_stray && earlier.first().is_some_and(is_alike);
+        let fits_note = || self.labels() == wanted && (!wanted.is_empty() || earlier.iter().any(is_alike));
+        is_alike(newest) || fits_member_before_stray || fits_note()
     }
 }
 

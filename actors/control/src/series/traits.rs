@@ -113,9 +113,9 @@ pub(super) fn replace_tokens(text: &str, mask: impl Fn(&str) -> Option<char>) ->
     let mut replaced = String::new();
     for piece in text.split_inclusive(is_separator) {
         let token = piece.trim_end_matches(is_separator);
-        match mask(token).filter(|_| !token.is_empty()) {
-            Some(mask) => replaced.push(mask),
-            None => replaced.push_str(token),
+        match mask(token) {
+            Some(mask) if !token.is_empty() => replaced.push(mask),
+            _ => replaced.push_str(token),
         }
         replaced.push_str(&piece[token.len()..]);
     }

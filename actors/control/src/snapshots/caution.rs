@@ -33,7 +33,7 @@ pub enum Caution {
     ShareStopped,
     /// The reader shows only the files of a local user.
     OwnFilesOnly,
-    /// A job has left out entries for that reason.
+    /// An operation has left out entries for that reason.
     Withheld,
     /// The snapshot is a checkpoint of a longer backup.
     Partial(SnapshotId),

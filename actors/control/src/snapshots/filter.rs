@@ -58,8 +58,9 @@ impl SnapshotFilter {
         let has_tag = |wanted: &str| manifest.tags.iter().any(|tag| tag == wanted);
         let has_source =
             |wanted: &Path| manifest.paths.iter().any(|path| Path::new(OsStr::from_bytes(&path.0)) == wanted);
-        (self.tags.is_empty() || self.tags.iter().any(|list| has_tag(list) || list.split(',').all(has_tag)))
-            && self.sources.iter().all(|source| has_source(source))
+        let matches_tags =
+            self.tags.is_empty() || self.tags.iter().any(|list| has_tag(list) || list.split(',').all(has_tag));
+        matches_tags && self.sources.iter().all(|source| has_source(source))
     }
 }
 
@@ -73,7 +74,8 @@ pub fn in_time_order<'a>(snapshots: impl IntoIterator<Item = &'a SnapshotRecord>
         if snapshot.imported().is_none() {
             newest = newest.max(snapshot.at);
         }
-        timed.push((snapshot.imported().map_or(newest, |_| snapshot.taken_at()), snapshot));
+        let time = if snapshot.imported().is_some() { snapshot.taken_at() } else { newest };
+        timed.push((time, snapshot));
     }
     timed.sort_by_key(|(time, _)| *time);
     timed.into_iter().map(|(_, snapshot)| snapshot).collect()

@@ -112,5 +112,6 @@ fn is_replaced(before: &Totals, after: &Totals, bytes_new: u64) -> bool {
     let size = whole.minus(TreeSize { chunks: excluded.files, bytes: excluded.bytes });
     let bytes_old = after.bytes_source.saturating_sub(bytes_new);
     let is_mostly_new = !is_tiny(size) && !is_lost(size.bytes, after.bytes_source) && is_lost(size.bytes, bytes_old);
-    is_mostly_new || whole.bytes >= TINY.bytes && counts.encrypted >= notable_encrypted_files(counts.all)
+    let looks_encrypted = whole.bytes >= TINY.bytes && counts.encrypted >= notable_encrypted_files(counts.all);
+    is_mostly_new || looks_encrypted
 }

@@ -154,7 +154,7 @@ pub fn newest_of_other_series(snapshots: Vec<SnapshotRecord>, selected: &Snapsho
 
 /// Splits snapshots into those with the same client and repository as the newest one, and the rest.
 ///
-/// One job can read only the first group. Snapshots from before a machine separated have other keys, and those from
+/// One operation can read only the first group. Snapshots from before a machine separated have other keys, and those from
 /// before a change of storage are in another repository.
 pub fn partition_current(snapshots: Vec<SnapshotRecord>) -> (Vec<SnapshotRecord>, Vec<SnapshotRecord>) {
     let current = snapshots.last().map(|newest| (newest.client, newest.repository));

@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::policy::Values;
 
-/// The longest pause between two attempts.
+/// The longest backoff between two attempts.
 const PAUSE_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// The time in which an upgrade can be undone. A later downgrade is more likely an attack on a flaw in the old version.
@@ -166,7 +166,9 @@ impl Upgrades {
 
     /// Records a start of version `own`, and decides whether to roll it back.
     pub fn start(&mut self, own: &Version, now: UnixMillis) -> Start {
-        self.probation.take_if(|it| it.step.to != own.to_string() || it.step.at.plus_secs(UNDO_SECS) < now);
+        // The probation ends if another version runs, or if the upgrade can no longer be undone.
+        self.probation
+            .take_if(|probation| probation.step.to != own.to_string() || probation.step.at.plus_secs(UNDO_SECS) < now);
         let Some(probation) = &mut self.probation else {
             return Start::Proven;
         };

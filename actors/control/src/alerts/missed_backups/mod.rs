@@ -54,7 +54,9 @@ impl Outages {
     ) -> Opening {
         let client = enrollment.client;
         let mut outages = health.issues.iter().filter(|issue| is_of_storage(issue));
-        if outages.any(|outage| alerted.iter().any(|condition| condition.issue.kind == outage.kind)) {
+        let is_outage_alerted =
+            outages.any(|outage| alerted.iter().any(|condition| condition.issue.kind == outage.kind));
+        if is_outage_alerted {
             self.0.insert(client, now.plus_secs(CATCH_UP_SECS));
         }
 
@@ -117,7 +119,8 @@ fn is_newly_late(health: &Health, joined: UnixMillis, now: UnixMillis) -> bool {
     let is_new = |newest: Option<UnixMillis>, overdue_secs: Option<u64>| {
         let Some(overdue_secs) = overdue_secs else { return false };
         let late_from = newest.unwrap_or(joined).plus_secs(overdue_secs);
-        (late_from..late_from.plus_secs(GATHER_SECS_MAX.min(overdue_secs / GATHER_DIVISOR))).contains(&now)
+        let gather_secs = GATHER_SECS_MAX.min(overdue_secs / GATHER_DIVISOR);
+        (late_from..late_from.plus_secs(gather_secs)).contains(&now)
     };
     let jobs = health.jobs();
     if jobs.is_empty() {

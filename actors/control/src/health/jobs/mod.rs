@@ -189,8 +189,14 @@ impl<'a> JobCase<'a> {
     /// Whether a job with a next run has failed for a cause in `OF_POLICY`, or has missed most of its files. A later
     /// backup of named paths does not show that such a failure is over.
     fn has_failed_by_policy(&self) -> bool {
-        let Some(run) = self.runs.backup.filter(|_| self.runs.next_run.is_some()) else { return false };
-        run.failed.map_or_else(|| is_mostly_unread(&run, self.runs.torn_files), |cause| OF_POLICY.contains(&cause))
+        let Some(run) = self.runs.backup else { return false };
+        if self.runs.next_run.is_none() {
+            return false;
+        }
+        match run.failed {
+            Some(cause) => OF_POLICY.contains(&cause),
+            None => is_mostly_unread(&run, self.runs.torn_files),
+        }
     }
 
     fn health(&self, newest: Option<UnixMillis>, last_good: Option<UnixMillis>, issues: &[HealthIssue]) -> JobHealth {

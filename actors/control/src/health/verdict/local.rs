@@ -18,7 +18,7 @@ use crate::{
     run_outcome::{RunOutcome, is_mostly_unread},
 };
 
-/// The age up to which an assessment is current. It outlasts the pause between two inquiries and their timeout.
+/// The age up to which an assessment is current. It outlasts the interval between two inquiries and their timeout.
 const CURRENT_SECS: u64 = 20;
 /// The age from which the headline says that a backup is old, if the policy has no limit.
 const OLD_AFTER_SECS: u64 = 30 * 86_400;
@@ -235,7 +235,8 @@ fn add_later_runs(health: &mut Health, assessment: Option<&Assessment>, status: 
     let answered_at = assessment.filter(|answer| answer.health.is_some()).map(|answer| answer.at);
     let reported_backup = assessment.and_then(|answer| answer.reported_backup);
     // A backup that is dated in the future ran under a wrong clock, and may be older than the answer.
-    if status.last_complete.filter(|at| *at <= now) > answered_at {
+    let has_backed_up_since_answer = status.last_complete.filter(|at| *at <= now) > answered_at;
+    if has_backed_up_since_answer {
         remove_issues_that_a_backup_ends(health);
     }
     if status.last_complete > reported_backup {
@@ -264,7 +265,11 @@ pub fn with_later_runs(mut job: JobHealth, own: &JobHealth, answered: UnixMillis
         let has_completed_since = own.newest > job.backup.map(|run| run.at) && own.newest <= Some(now);
         if has_completed_since {
             job.newest = job.newest.max(own.newest);
-            job.earlier_good.take_if(|_| health.issues.iter().all(|issue| issue.kind != IssueKind::Held));
+            // While a hold lasts, the last good backup is the held one, however many follow it.
+            let has_hold = health.issues.iter().any(|issue| issue.kind == IssueKind::Held);
+            if !has_hold {
+                job.earlier_good = None;
+            }
             remove_issues_that_a_backup_ends(&mut health);
         }
         health.issues.retain(|issue| issue.kind != IssueKind::Failing);
@@ -299,8 +304,10 @@ fn issue_of_run(run: Run) -> Option<IssueKind> {
 
 /// Adds an issue with its usual severity, unless the orchestrators have found it too.
 fn add(health: &mut Health, kind: Option<IssueKind>) {
-    let Some(kind) = kind.filter(|kind| health.issues.iter().all(|issue| issue.kind != *kind)) else { return };
-    health.issues.push(new_issue(kind, "", ""));
+    let Some(kind) = kind else { return };
+    if health.issues.iter().all(|issue| issue.kind != kind) {
+        health.issues.push(new_issue(kind, "", ""));
+    }
 }
 
 fn critical(kind: IssueKind) -> HealthIssue {

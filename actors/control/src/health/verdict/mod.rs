@@ -121,7 +121,7 @@ impl LastGood {
 
     /// Its time, if there are later snapshots, so that the newest one must not be taken for it.
     pub fn time_if_earlier(self) -> Option<UnixMillis> {
-        self.time().filter(|_| !matches!(self, Self::Newest(_)))
+        if matches!(self, Self::Newest(_)) { None } else { self.time() }
     }
 
     /// The words that stand in for a missing time. `never` is the caller's word for a machine without snapshots.

@@ -121,7 +121,8 @@ fn together(pieces: Vec<Piece>, trust: Trust) -> Option<Chore> {
     }
     own.truncate(limits::PUBLISH_OWN_MAX);
     lost.truncate(limits::PUBLISH_OWN_MAX);
-    first_scope.map(|scope| if lost.is_empty() { Chore::Publish { scope, own } } else { Chore::Repair { scope, lost } })
+    let scope = first_scope?;
+    Some(if lost.is_empty() { Chore::Publish { scope, own } } else { Chore::Repair { scope, lost } })
 }
 
 /// The only client that may use a segment, or `None` for all members of the domain.

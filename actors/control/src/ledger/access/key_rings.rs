@@ -105,6 +105,7 @@ impl Ledger {
             self.note_escrow_change(client, custody, signed)?;
         }
         let holder = self.enrolled_mut(&client)?;
+        // A kit that was saved once stays saved, whatever a later deposition says.
         let kit_kept = custody.kit_kept || holder.custody.is_some_and(|known| known.kit_kept);
         holder.custody = Some(Custody { kit_kept, ..custody });
         let WrappedRing { key_certificate, ring, escrow } = ring;
@@ -157,9 +158,8 @@ impl Ledger {
 
         let certificate = KeyCertificate::open(&ring.key_certificate).map_err(refused)?;
         let named = (ClusterId::of_root(&certificate.root), certificate.client, certificate.number, certificate.commit);
-        if named != (self.cluster, *client, enrollment.certificate_number, signed.author)
-            || certificate.kit != enrollment.kit
-        {
+        let is_for_current_keys = named == (self.cluster, *client, enrollment.certificate_number, signed.author);
+        if !is_for_current_keys || certificate.kit != enrollment.kit {
             return Err(Failure::denied("the key ring is not certified by this client's recovery kit"));
         }
 
@@ -193,10 +193,12 @@ impl Ledger {
     ) -> Result<(Succession, KeyCertificate, &Enrollment), Failure> {
         let known: &[u32] = if approval.is_some() { &[Succession::BY_TOKEN] } else { &[] };
         let (succession, certificate) = read_succession(signed, known)?;
-        let enrollment = self.enrollment(&succession.client).filter(|_| succession.cluster == self.cluster);
+        let enrollment = if succession.cluster == self.cluster { self.enrollment(&succession.client) } else { None };
         let enrollment =
             enrollment.ok_or_else(|| Failure::denied("the key replacement is not for a client of this cluster"))?;
-        if (enrollment.keys, enrollment.certificate_number) == (succession.keys, certificate.number) {
+        let is_already_applied =
+            (enrollment.keys, enrollment.certificate_number) == (succession.keys, certificate.number);
+        if is_already_applied {
             return Ok((succession, certificate, enrollment));
         }
 

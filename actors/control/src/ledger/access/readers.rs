@@ -68,7 +68,7 @@ impl Ledger {
         }
         let admission: Admission = signed.open(WHAT, sign::ADMISSION).map_err(refused)?;
         admission.more.understood(WHAT, &[]).map_err(refused)?;
-        let enrollment = self.enrollment(&admission.client).filter(|_| admission.cluster == self.cluster);
+        let enrollment = if admission.cluster == self.cluster { self.enrollment(&admission.client) } else { None };
         let enrollment = enrollment
             .ok_or_else(|| Failure::denied("the request to read snapshots is not for a client of this cluster"))?;
         if enrollment.certificate_number != admission.certificate {

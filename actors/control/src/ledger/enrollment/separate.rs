@@ -139,8 +139,9 @@ impl Ledger {
         let has_begun = !self.history(id).is_empty() || self.leases(id).next().is_some();
         let until = self.lease_id(log_position)?;
         let new = self.clients.get_mut(id).map(Arc::make_mut).ok_or_else(|| not_enrolled(id))?;
-        let former = new.enrollment.former.as_mut().filter(|former| former.client == *from);
-        let Some(former) = former.filter(|_| new.enrollment.keys == keys) else {
+        let has_same_keys = new.enrollment.keys == keys;
+        let former = new.enrollment.former.as_mut().filter(|former| former.client == *from && has_same_keys);
+        let Some(former) = former else {
             return Err(Failure::denied("these keys belong to another client: separate with new ones"));
         };
 

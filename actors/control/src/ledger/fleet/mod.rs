@@ -81,7 +81,8 @@ impl Ledger {
     /// Replaces the policy index, provided that `after` is the hash of the last committed one.
     pub(super) fn amend(&mut self, after: Option<Hash>, signed: &SignedRecord) -> Result<(), Failure> {
         let record = Record::open(signed.clone(), &self.cluster).map_err(refused)?;
-        if self.amendments(0).any(|known| known.index == *signed) {
+        let is_retry = self.amendments(0).any(|known| known.index == *signed);
+        if is_retry {
             return Ok(());
         }
 
@@ -226,7 +227,7 @@ impl Ledger {
     /// Drops the orders that expired long ago, or all expired ones if the table is full.
     fn drop_old_orders(&mut self) {
         let now = self.time.clock();
-        // A pause holds back alerts while it lasts. Older programs drop it sooner, and replicas must agree.
+        // A pause withholds alerts while it lasts. Older programs drop it sooner, and replicas must agree.
         let keeps_pauses = self.cluster_version() >= cluster_version::SEPARATE_JOBS;
         let end = |order: &Order| if keeps_pauses { end_of(order) } else { order.expires };
         let orders = &mut self.fleet.orders;

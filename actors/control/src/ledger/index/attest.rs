@@ -161,7 +161,8 @@ impl Ledger {
         let visible: BTreeSet<SnapshotId> =
             visible.filter(|id| incomplete.contains(id)).take(incomplete.len()).collect();
         let recorded = holder.attestation.attests.entry(*repository).or_default();
-        if (result.epoch, result.through) >= (recorded.epoch, recorded.through) {
+        let is_at_least_as_new = (result.epoch, result.through) >= (recorded.epoch, recorded.through);
+        if is_at_least_as_new {
             recorded.clone_from(result);
             recorded.lacking.retain(|incomplete| visible.contains(&incomplete.snapshot));
         }
@@ -285,8 +286,10 @@ impl Ledger {
         let attest = holder.attestation.attests.get(repository).filter(|attest| attest.epoch >= epoch);
         let first = attestable(chain).next().map_or(0, |snapshot| snapshot.commit.sequence);
         let attested = first..=attest.map_or(0, |attest| attest.through);
-        self.incomplete_in(holder, repository).is_empty()
-            && chain.visible().all(|snapshot| snapshot.epoch >= epoch || attested.contains(&snapshot.commit.sequence))
+        // A backup that began in this epoch or later was told about the suspects, and has not reused them.
+        let is_cleared =
+            |snapshot: &SnapshotRecord| snapshot.epoch >= epoch || attested.contains(&snapshot.commit.sequence);
+        self.incomplete_in(holder, repository).is_empty() && chain.visible().all(is_cleared)
     }
 
     /// The clients, starting at `from`, that are due for attestation. Skips those with unpublished segments.

@@ -205,7 +205,8 @@ impl Reuse {
     /// while a client's own segment is suspect, because its packs may be temporarily missing too. In a pruned domain
     /// `Reindexed` does this instead.
     fn forget_replaced(&mut self) {
-        if !self.own.is_empty() || !self.lost.is_empty() || self.suspects.has_own() || self.pruning.is_pruned() {
+        let is_all_republished = self.own.is_empty() && self.lost.is_empty() && !self.suspects.has_own();
+        if !is_all_republished || self.pruning.is_pruned() {
             return;
         }
         let suspects = &mut self.suspects;

@@ -66,7 +66,7 @@ pub enum ClientPart {
     Dispositions(RepositoryId, u64),
     /// The statement about its snapshots that has this number. Cluster version 5.
     Statement(u64),
-    /// Facts that hold back the expiry of its snapshots. Cluster version 5.
+    /// Facts that keep its snapshots from expiring. Cluster version 5.
     Holds,
     /// Its measured usage in a repository. Cluster version 5.
     Usage(RepositoryId),

@@ -150,7 +150,8 @@ impl Chain {
     pub(in crate::ledger) fn has_floor_after(&self, earlier: Option<Floor>) -> bool {
         let Some(floor) = self.floor else { return earlier.is_none() };
         let is_below_newest = self.newest().is_some_and(|newest| floor.lease < newest.commit.lease);
-        earlier.is_none_or(|earlier| floor.lease >= earlier.lease) && (is_below_newest || self.floor == earlier)
+        let has_not_fallen = earlier.is_none_or(|earlier| floor.lease >= earlier.lease);
+        has_not_fallen && (is_below_newest || self.floor == earlier)
     }
 }
 

@@ -78,9 +78,11 @@ impl Ledger {
     pub(in crate::ledger) fn order_prune(&mut self, log_position: LogPosition, signed: &Signed) -> Result<(), Failure> {
         let PruneStatement { cluster, incarnation, repository, number, action, .. } =
             PruneStatement::open(signed).map_err(refused)?;
-        let by = self.admin_name(&signed.author).filter(|_| (cluster, incarnation) == (self.cluster, self.incarnation));
+        let is_for_this_ledger = (cluster, incarnation) == (self.cluster, self.incarnation);
+        let by = if is_for_this_ledger { self.admin_name(&signed.author) } else { None };
         let by = by.ok_or_else(|| Failure::denied("only an admin of this cluster may prune"))?;
-        if self.prune_orders.get(&repository).is_some_and(|orders| orders.last == signed.hash()) {
+        let is_retry = self.prune_orders.get(&repository).is_some_and(|orders| orders.last == signed.hash());
+        if is_retry {
             return Ok(());
         }
 
@@ -212,7 +214,7 @@ impl Ledger {
             is_pruning,
             is_measuring: state.measure.is_some(),
             is_reindexing: reuse.needs_reindex(),
-            progress: state.progress.clone().filter(|_| is_pruning),
+            progress: if is_pruning { state.progress.clone() } else { None },
             wait: self.prune_wait(repository, domain, now),
             last: reuse.pruning.last().cloned(),
             totals: state.totals,

@@ -97,7 +97,8 @@ impl Series {
     pub fn ends(&self, small: u64) -> bool {
         let Self { age, whole, changes, volumes } = *self;
         let is_long = changes >= whole || volumes >= CHANGES_MAX;
-        whole <= small || age >= FULL_BACKUP_INTERVAL || is_long && age >= time_for(whole)
+        let fits_bandwidth = age >= time_for(whole);
+        whole <= small || age >= FULL_BACKUP_INTERVAL || (is_long && fits_bandwidth)
     }
 }
 

@@ -28,7 +28,8 @@ impl Ledger {
             _ => return self.late_commit_outcome(client, commit),
         };
         check_fits_lease(lease, commit)?;
-        if self.chains(client).any(|chain| chain.snapshots.values().any(|snapshot| snapshot.id == id)) {
+        let is_id_taken = self.chains(client).any(|chain| chain.snapshots.values().any(|snapshot| snapshot.id == id));
+        if is_id_taken {
             return Err(Failure::invalid(format!("commit {} was made under another lease", id.short())));
         }
 
@@ -124,7 +125,8 @@ fn check_fits_lease(lease: &OpenLease, commit: &CommitFacts) -> Result<(), Failu
     if let Some(foreign) = commit.segments.iter().find(|segment| segment.lease != lease.id) {
         return invalid(format!("the index segment {foreign} belongs to another lease"));
     }
-    if commit.segments.iter().collect::<BTreeSet<_>>().len() < commit.segments.len() {
+    let distinct_segments: BTreeSet<_> = commit.segments.iter().collect();
+    if distinct_segments.len() < commit.segments.len() {
         return invalid("this commit names an index segment twice".into());
     }
     Ok(())

@@ -33,7 +33,7 @@ pub(in crate::ledger) fn series_of(snapshot: &SnapshotRecord) -> Series {
     (snapshot.commit.series, snapshot.imported().is_some())
 }
 
-/// Facts about a client that hold back expiry and purging.
+/// Facts about a client that keep its snapshots from expiring and from being purged.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::ledger) struct Holds {
     /// The time at which its recovery kit last gave it new keys.
@@ -178,7 +178,8 @@ impl Ledger {
         let is_admin = admin.is_some();
         let by = admin.or_else(|| self.owner_name(person?, &signed.author, &client));
         let by = by.ok_or_else(|| Failure::denied("only an admin or the machine's owner may change its snapshots"))?;
-        if !is_admin && matches!(action, DispositionAction::ForgetNow | DispositionAction::Unpin) {
+        let needs_admin = matches!(action, DispositionAction::ForgetNow | DispositionAction::Unpin);
+        if needs_admin && !is_admin {
             return Err(Failure::denied("only an admin may remove a pin or skip the grace period"));
         }
         if statement.has_replacements() {
@@ -187,7 +188,8 @@ impl Ledger {
 
         let at = self.cluster_time();
         let holder = self.enrolled_mut(&client)?;
-        if holder.statements.get(&number).is_some_and(|(known, _)| known == signed) {
+        let is_retry = holder.statements.get(&number).is_some_and(|(known, _)| known == signed);
+        if is_retry {
             return Ok(());
         }
         if number != holder.statements.len() as u64 + 1 {
@@ -296,7 +298,8 @@ impl Ledger {
         }
         for original in expire.iter().filter(|sequence| !standing_in.contains(sequence)) {
             let sequence = current(original);
-            if !chain.dispositions.contains_key(&sequence) && chain.is_followed(*original, &newest) {
+            let is_pinned_or_forgotten = chain.dispositions.contains_key(&sequence);
+            if !is_pinned_or_forgotten && chain.is_followed(*original, &newest) {
                 changes.push((sequence, Some(disposition)));
             }
         }

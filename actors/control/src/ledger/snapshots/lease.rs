@@ -294,6 +294,7 @@ impl Ledger {
         id: &LeaseId,
     ) -> Result<(), Failure> {
         let Some((holder, repository)) = self.open.get(id).copied() else {
+            // Ids grow with the log, so only one from before this command can belong to a lease that has ended.
             return if *id < self.lease_id(log_position)? {
                 Ok(())
             } else {
@@ -318,7 +319,8 @@ impl Ledger {
     pub fn ended(&self, client: &ClientId, lease: &LeaseId) -> Failure {
         let granted_last = || self.chains(client).filter_map(Chain::granted_last);
         let is_latest = self.open.contains_key(lease) || granted_last().any(|last| last == *lease);
-        if !is_latest && granted_last().any(|last| last > *lease) { superseded(lease) } else { fenced(lease) }
+        let is_superseded = !is_latest && granted_last().any(|last| last > *lease);
+        if is_superseded { superseded(lease) } else { fenced(lease) }
     }
 
     /// The data that an open lease may reuse, as of its grant. Segments published since then stand in for those they

@@ -261,7 +261,9 @@ impl Ledger {
         let reuse = self.enrollment(client).and_then(|enrollment| self.reuse(repository, &enrollment.domain));
         segments.retain(|name| {
             let scope = reuse.and_then(|reuse| reuse.published().get(name)?.scope);
-            own_segments.contains(name) || name.lease.is_claim() && scope.is_none_or(|scope| scope == *client)
+            // Published segments are named after the publisher's claim.
+            let is_published_for_client = name.lease.is_claim() && scope.is_none_or(|scope| scope == *client);
+            own_segments.contains(name) || is_published_for_client
         });
     }
 }

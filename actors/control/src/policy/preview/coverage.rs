@@ -75,7 +75,10 @@ fn covers_name(pattern: &str, name: &str) -> bool {
     if pattern == name || pattern == "*" {
         return true;
     }
-    let Some((prefix, later)) = pattern.split_once('*').filter(|_| !has_wildcard(name)) else { return false };
+    if has_wildcard(name) {
+        return false;
+    }
+    let Some((prefix, later)) = pattern.split_once('*') else { return false };
     let (middle, suffix) = later.rsplit_once('*').unwrap_or(("", later));
     let Some(inner) = name.strip_prefix(prefix).and_then(|rest| rest.strip_suffix(suffix)) else { return false };
     middle.split('*').try_fold(inner, |rest, part| rest.split_once(part).map(|(_, after)| after)).is_some()

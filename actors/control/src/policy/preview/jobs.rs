@@ -64,9 +64,9 @@ fn effects_on(job: &EffectiveJob, old: &Effective<'_>, new: &Effective<'_>) -> V
     } else if new.has_named_jobs() {
         // A job that cron runs is meant to have no schedule, and needs no sources.
         let is_manual = job.values.schedule.is_manual();
-        effects.retain(|effect| {
-            !(is_manual && matches!(effect, Effect::Stops(Obstacle::NoSources | Obstacle::NoSchedule)))
-        });
+        if is_manual {
+            effects.retain(|effect| !matches!(effect, Effect::Stops(Obstacle::NoSources | Obstacle::NoSchedule)));
+        }
         effects
             .push(Effect::AddsJob { schedule: job.values.schedule.text().into(), keep: Keep::of(&job.values).texts() });
     }
@@ -97,7 +97,7 @@ fn changed_settings(old: &EffectiveJob, new: &EffectiveJob) -> Option<Effect> {
 fn excluded_sources(old: &EffectiveJob, new: &EffectiveJob, machine: &Effective<'_>) -> Vec<Effect> {
     let known = old.resolved.texts("exclude");
     let of_machine = machine.resolved.texts("exclude");
-    let main = machine.job(&JobName::main()).filter(|_| !new.name.is_main());
+    let main = if new.name.is_main() { None } else { machine.job(&JobName::main()) };
 
     let mut effects = Vec::new();
     for pattern in new.resolved.items("exclude").iter().filter(|pattern| !known.contains(&pattern.text)) {
@@ -197,9 +197,9 @@ fn keeps_as_much(inner: &EffectiveJob, outer: &EffectiveJob, machine: &Effective
     let has_periods = own.periods.iter().zip(other.periods).all(|(own, other)| *own >= other);
     let has_rules = !other.is_off() && has_periods && own.last >= other.last && own.within >= other.within;
 
-    (own.is_off() || has_rules)
-        && longest_gap(inner) <= longest_gap(outer)
-        && !inner.layers.may_exclude_more_than(&outer.layers)
+    // Without any rule, nothing expires.
+    let keeps_as_long = own.is_off() || has_rules;
+    keeps_as_long && longest_gap(inner) <= longest_gap(outer) && !inner.layers.may_exclude_more_than(&outer.layers)
 }
 
 /// The complete rules of each named job that is new or whose rules change, as overrides of its retention.

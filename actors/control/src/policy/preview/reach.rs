@@ -189,5 +189,6 @@ fn finding(machine: &Effective<'_>, key: &JobKey<'_>, origin: &Origin, mut edits
     let fleet = Some(machine.fleet);
     let cure = set_command(fleet, by, &job, &arguments);
     let overridden = Overridden { settings, by: who(fleet, by), is_fixed: fixed_by.is_some(), cure };
-    Some(Finding { effect: Effect::Overridden(overridden), job: Some(key.job.clone()).filter(|job| !job.is_main()) })
+    let named_job = if key.job.is_main() { None } else { Some(key.job.clone()) };
+    Some(Finding { effect: Effect::Overridden(overridden), job: named_job })
 }

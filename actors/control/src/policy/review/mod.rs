@@ -45,7 +45,10 @@ pub fn normalize(layer: Layer) -> Result<Layer, String> {
 
 /// Returns the stored form of the path of a section, or the text itself if it has none.
 pub fn normalize_path(text: &str) -> String {
-    values::path(text).err().and_then(|_| spelling::path(text).ok()).unwrap_or_else(|| text.into())
+    if values::path(text).is_ok() {
+        return text.into();
+    }
+    spelling::path(text).unwrap_or_else(|_| text.into())
 }
 
 fn normalize_settings(settings: Settings) -> Result<Settings, String> {
@@ -119,9 +122,11 @@ pub fn warnings(layer: &Layer, before: Option<&Layer>) -> Vec<String> {
         let name = JobKey::field_of(key);
         let job = JobKey::label(key);
         let known: BTreeSet<&String> = previous.into_iter().flat_map(texts).collect();
-        let new = texts(setting).iter().filter(|text| !known.contains(text));
-        warnings
-            .extend(new.filter_map(|text| Some(abbreviate(format!("{job}{name}={text}: {}", pitfall(name, text)?)))));
+        for text in texts(setting).iter().filter(|text| !known.contains(text)) {
+            if let Some(pitfall) = pitfall(name, text) {
+                warnings.push(abbreviate(format!("{job}{name}={text}: {pitfall}")));
+            }
+        }
         if key == "sources" {
             warnings.extend(previous.and_then(|previous| displaced_sources(setting, previous)));
         }
@@ -136,7 +141,9 @@ fn displaced_sources(setting: &Setting, previous: &Setting) -> Option<String> {
     let before = kinds(previous);
     let after = kinds(setting);
     let (machines, example) = if before.contains(&true) { ("Linux", "/home") } else { ("Windows", r"C:\Users") };
-    (matches!(setting.value, Value::List { replace: true, .. }) && before.len() == 1 && after.len() == 2).then(|| {
+    let replaces_inherited = matches!(setting.value, Value::List { replace: true, .. });
+    let gains_second_system = before.len() == 1 && after.len() == 2;
+    (replaces_inherited && gains_second_system).then(|| {
         format!(
             "sources: this list now replaces the inherited sources of {machines} machines too. It must name \
              all that they back up, such as {example}."
