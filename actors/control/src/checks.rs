@@ -19,12 +19,13 @@ use crate::{
     snapshots::{DataState, in_time_order, newest_of_each_job, newest_of_other_series},
 };
 
-/// The least that checks with the default share read in `FLOOR_PERIOD_MS`, so that a pass over 48 GB takes a year.
+/// The least that checks with the default share read in `READ_PERIOD_MS`, so that a pass over 48 GB takes a year.
 const FLOOR_BYTES: u64 = 4_000_000_000;
 const FLOOR_PERIOD_MS: u64 = 30 * 86_400_000;
 /// A series is live if its newest snapshot is at most this much older than the machine's. A monthly one stays live.
 const LIVE_SECS: u64 = 40 * 86_400;
-/// The live series from which a check restores files, besides the newest of each job. Each costs a walk of a whole snapshot.
+/// The live series from which a check restores files, besides the newest of each job. Each costs a walk of a whole
+/// snapshot.
 const SAMPLED_SERIES_MAX: usize = 8;
 
 /// The snapshots that a check covers.

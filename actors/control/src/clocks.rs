@@ -27,28 +27,28 @@ struct Shown {
 }
 
 impl Shown {
-    /// Extrapolates the reading to `at`, unless it is stale.
-    fn by(&self, at: Duration) -> Option<UnixMillis> {
-        let since = at.checked_sub(self.at).filter(|since| *since <= FRESH)?;
-        Some(UnixMillis(self.time.0.saturating_add(since.as_millis() as u64)))
+    /// Extrapolates the reading to `now`, unless it is stale.
+    fn by(&self, now: Duration) -> Option<UnixMillis> {
+        let elapsed = now.checked_sub(self.at).filter(|elapsed| *elapsed <= FRESH)?;
+        Some(UnixMillis(self.time.0.saturating_add(elapsed.as_millis() as u64)))
     }
 }
 
 impl Clocks {
     /// Records a reading that a peer reported of its own clock.
-    pub fn note(&mut self, node: NodeId, time: UnixMillis, at: Duration) {
-        self.readings.insert(node, Shown { time, at });
+    pub fn note(&mut self, node: NodeId, time: UnixMillis, received_at: Duration) {
+        self.readings.insert(node, Shown { time, at: received_at });
     }
 
     /// Records the majority time reported by the leader, which has readings of all clocks.
-    pub fn record_majority(&mut self, time: UnixMillis, at: Duration) {
-        self.reported = Some(Shown { time, at });
+    pub fn record_majority(&mut self, time: UnixMillis, received_at: Duration) {
+        self.reported = Some(Shown { time, at: received_at });
     }
 
-    /// A time on which a majority of this node and the `others` agrees. The local time `own` is preferred.
-    pub fn majority(&self, others: &[NodeId], own: UnixMillis, at: Duration) -> Option<UnixMillis> {
-        let mut times = vec![own];
-        times.extend(others.iter().filter_map(|node| self.readings.get(node)?.by(at)));
+    /// A time on which a majority of this node and the `others` agrees. The local time `own_time` is preferred.
+    pub fn majority(&self, others: &[NodeId], own_time: UnixMillis, now: Duration) -> Option<UnixMillis> {
+        let mut times = vec![own_time];
+        times.extend(others.iter().filter_map(|node| self.readings.get(node)?.by(now)));
         times.retain(|time| time.0 >= limits::CLOCK_MS_MIN);
 
         // This is more than half of all nodes, which are the `others` and this one.
@@ -58,8 +58,8 @@ impl Clocks {
     }
 
     /// The majority time from this node's readings, or else the one that the leader reported.
-    pub fn time(&self, others: &[NodeId], own: UnixMillis, at: Duration) -> Option<UnixMillis> {
-        self.majority(others, own, at).or_else(|| self.reported?.by(at))
+    pub fn time(&self, others: &[NodeId], own_time: UnixMillis, now: Duration) -> Option<UnixMillis> {
+        self.majority(others, own_time, now).or_else(|| self.reported?.by(now))
     }
 }
 

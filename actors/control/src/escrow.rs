@@ -16,10 +16,10 @@ pub struct Consent {
 }
 
 impl Consent {
-    /// The escrow key that the machine uses when its domain requests `asked`.
-    pub fn effective_key(&self, asked: Option<EscrowKey>) -> Option<EscrowKey> {
-        let follows = self.ownership == Ownership::Company;
-        if follows || self.escrow == asked { asked } else { None }
+    /// The escrow key that the machine uses when its domain requests `requested`.
+    pub fn effective_key(&self, requested: Option<EscrowKey>) -> Option<EscrowKey> {
+        let follows_domain = self.ownership == Ownership::Company;
+        if follows_domain || self.escrow == requested { requested } else { None }
     }
 }
 

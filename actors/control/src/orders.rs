@@ -21,8 +21,8 @@ use crate::{
 
 impl KeptOrder {
     /// Whether the order applies to a client.
-    pub fn is_for(&self, enrollment: &Enrollment, member: &Member) -> bool {
-        enrollment.at <= self.at && member.is_selected(&self.order.to)
+    pub fn is_for(&self, enrollment: &Enrollment, attributes: &Member) -> bool {
+        enrollment.at <= self.at && attributes.is_selected(&self.order.to)
     }
 }
 
@@ -38,11 +38,17 @@ pub enum Participation {
 }
 
 /// A client's part in an order. An answer still counts after the client was revoked or its tags have changed.
-pub fn participation(records: &RecordSet, ledger: &Ledger, kept: &KeptOrder, enrollment: &Enrollment) -> Participation {
-    if let Some(answer) = ledger.answer(&enrollment.client, &kept.order.id) {
+pub fn participation(
+    records: &RecordSet,
+    ledger: &Ledger,
+    stored: &KeptOrder,
+    enrollment: &Enrollment,
+) -> Participation {
+    if let Some(answer) = ledger.answer(&enrollment.client, &stored.order.id) {
         return Participation::Answered(answer);
     }
-    let is_selected = Selection::of(records, enrollment).is_ok_and(|it| kept.is_for(enrollment, &it.member));
+    let is_selected =
+        Selection::of(records, enrollment).is_ok_and(|selection| stored.is_for(enrollment, &selection.member));
     if is_selected && !records.client_revoked(&enrollment.client) {
         Participation::Waiting
     } else {
@@ -113,30 +119,35 @@ pub fn is_too_old_to_restore(ledger: &Ledger, client: &ClientId) -> bool {
 pub fn to_send<'a>(
     ledger: &'a Ledger,
     enrollment: &Enrollment,
-    member: &Member,
+    attributes: &Member,
     now: UnixMillis,
 ) -> Vec<&'a KeptOrder> {
     let mut orders: Vec<_> =
-        ledger.orders().filter(|kept| now < kept.order.expires && kept.is_for(enrollment, member)).collect();
+        ledger.orders().filter(|stored| now < stored.order.expires && stored.is_for(enrollment, attributes)).collect();
     // An older client never answers an order that it cannot read, so those would crowd out the others.
-    orders.retain(|kept| kept.order.task != Task::Restore || !is_too_old_to_restore(ledger, &enrollment.client));
-    orders.sort_by_key(|kept| {
-        let is_unanswered = ledger.answer(&enrollment.client, &kept.order.id).is_none();
-        (is_unanswered, ledger.is_admin(&kept.record.head.author), kept.at)
+    orders.retain(|stored| stored.order.task != Task::Restore || !is_too_old_to_restore(ledger, &enrollment.client));
+    orders.sort_by_key(|stored| {
+        let is_unanswered = ledger.answer(&enrollment.client, &stored.order.id).is_none();
+        (is_unanswered, ledger.is_admin(&stored.record.head.author), stored.at)
     });
     let mut orders = orders.split_off(orders.len().saturating_sub(limits::ANSWERS_MAX));
-    orders.sort_by_key(|kept| kept.at);
+    orders.sort_by_key(|stored| stored.at);
     orders
 }
 
 /// Verifies that the client may run an order at its local time `now`. Returns the order and its author.
-pub fn verify(record: &Record, records: &RecordSet, member: &Member, now: UnixMillis) -> Option<(Order, PublicKey)> {
+pub fn verify(
+    record: &Record,
+    records: &RecordSet,
+    attributes: &Member,
+    now: UnixMillis,
+) -> Option<(Order, PublicKey)> {
     let Payload::Order(order) = record.payload() else { return None };
     let author = record.author();
     let is_admin = records.keyset().is_some_and(|(_, keyset)| keyset.admins.iter().any(|admin| admin.key == *author));
     let is_authorized = is_admin || records.person(author).is_some_and(|person| person.may_order(&order.to, now));
     let is_current = now < order.expires && order.expires <= order.given.plus_secs(limits::ORDER_SECS_MAX);
-    (is_authorized && is_current && member.is_selected(&order.to)).then(|| (order.clone(), *author))
+    (is_authorized && is_current && attributes.is_selected(&order.to)).then(|| (order.clone(), *author))
 }
 
 #[cfg(test)]

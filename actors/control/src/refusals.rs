@@ -31,20 +31,25 @@ impl Notification {
 }
 
 impl Refusals {
-    /// Selects the next message: those of the `owed` alerts that were refused least often. It has at most `most` new
-    /// alerts, or `retried_max` refused ones. The refusals of alerts that are no longer owed are forgotten.
-    pub fn next_message<'a>(&mut self, owed: impl Iterator<Item = &'a Alert>, most: usize) -> Vec<Alert> {
-        let before = std::mem::take(&mut self.counts);
+    /// Selects the next message: those of the `owed` alerts that were refused least often. It has at most `alerts_max`
+    /// new alerts, or `retry_batch_max` refused ones. The refusals of alerts that are no longer owed are forgotten.
+    pub fn next_message<'a>(&mut self, owed: impl Iterator<Item = &'a Alert>, alerts_max: usize) -> Vec<Alert> {
+        let previous_counts = std::mem::take(&mut self.counts);
         let mut counted = Vec::new();
         for alert in owed {
             let notification = Notification::of(alert);
-            let count = before.get(&notification).copied();
+            let count = previous_counts.get(&notification).copied();
             self.counts.extend(count.map(|count| (notification, count)));
             counted.push((count.unwrap_or(0), alert));
         }
         let fewest = counted.iter().map(|(count, _)| *count).min().unwrap_or(0);
-        let most = if fewest == 0 { most } else { self.retried_max };
-        counted.into_iter().filter(|(count, _)| *count == fewest).take(most).map(|(_, alert)| alert.clone()).collect()
+        let alerts_max = if fewest == 0 { alerts_max } else { self.retried_max };
+        counted
+            .into_iter()
+            .filter(|(count, _)| *count == fewest)
+            .take(alerts_max)
+            .map(|(_, alert)| alert.clone())
+            .collect()
     }
 
     /// Records that the target has refused a message, and halves the size of retries. A refusal of a single alert

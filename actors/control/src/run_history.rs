@@ -65,7 +65,8 @@ pub fn list<'a>(
     snapshots: impl IntoIterator<Item = &'a SnapshotRecord>,
 ) -> Vec<ListedRun> {
     let backups = snapshots.into_iter().filter(|snapshot| snapshot.commit.complete && snapshot.imported().is_none());
-    let mut unclaimed: BTreeMap<LeaseId, &SnapshotRecord> = backups.map(|it| (it.commit.lease, it)).collect();
+    let mut unclaimed: BTreeMap<LeaseId, &SnapshotRecord> =
+        backups.map(|snapshot| (snapshot.commit.lease, snapshot)).collect();
 
     let mut runs = Vec::new();
     for (number, mut record) in numbered {

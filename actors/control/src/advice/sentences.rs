@@ -14,11 +14,11 @@ const FOLD: &str = "Details: ";
 const BRIEF_WORDS_MAX: usize = 22;
 
 /// Joins a text and its folded part.
-pub fn fold(shown: &str, folded: &str) -> String {
-    match (shown, folded) {
+pub fn fold(shown: &str, details: &str) -> String {
+    match (shown, details) {
         (_, "") => shown.into(),
-        ("", _) => format!("{FOLD}{folded}"),
-        _ => format!("{shown} {FOLD}{folded}"),
+        ("", _) => format!("{FOLD}{details}"),
+        _ => format!("{shown} {FOLD}{details}"),
     }
 }
 
@@ -28,7 +28,7 @@ pub fn unfold(text: &str) -> (&str, &str) {
     let is_outside_command = |before: &str| before.matches('`').count().is_multiple_of(2);
     let mut folds = text.match_indices(FOLD).map(|(at, _)| text.split_at(at));
     match folds.find(|(before, _)| opens_sentence(before) && is_outside_command(before)) {
-        Some((shown, folded)) => (shown.trim_end(), &folded[FOLD.len()..]),
+        Some((shown, details)) => (shown.trim_end(), &details[FOLD.len()..]),
         None => (text, ""),
     }
 }
@@ -84,7 +84,7 @@ pub enum Outage {
 
 /// Classifies an error that has come over the wire or from the ledger. Callers pass the result on.
 pub fn outage(error: &str) -> Outage {
-    let known = [
+    let phrases = [
         ("its marker is missing", Outage::Empty),
         ("not even its marker", Outage::Empty),
         ("its marker names another repository", Outage::Foreign),
@@ -93,7 +93,7 @@ pub fn outage(error: &str) -> Outage {
         ("cannot connect to ", Outage::Unconnected),
         ("timed out", Outage::Silent),
     ];
-    known.into_iter().find(|(words, _)| error.contains(words)).map_or(Outage::Other, |(_, outage)| outage)
+    phrases.into_iter().find(|(words, _)| error.contains(words)).map_or(Outage::Other, |(_, outage)| outage)
 }
 
 /// A way to bring back an orchestrator that does not take part.

@@ -70,9 +70,9 @@ pub fn never_silenced() -> Vec<String> {
 
 /// The existing targets among those that a policy names. If none of them exists, alerts go to all targets (`*`).
 pub fn notified(records: &RecordSet, names: &[String]) -> Vec<String> {
-    let is_there = |name: &&String| *name == "*" || records.targets().any(|(target, _)| target.name == **name);
-    let there: Vec<String> = names.iter().filter(is_there).take(NOTIFIED_MAX).cloned().collect();
-    if there.is_empty() && !names.is_empty() { vec!["*".into()] } else { there }
+    let exists = |name: &&String| *name == "*" || records.targets().any(|(target, _)| target.name == **name);
+    let existing: Vec<String> = names.iter().filter(exists).take(NOTIFIED_MAX).cloned().collect();
+    if existing.is_empty() && !names.is_empty() { vec!["*".into()] } else { existing }
 }
 
 /// Whether a condition is routed to a target.
@@ -112,29 +112,29 @@ pub fn is_owed(target: &Target, alert: &Alert) -> bool {
     is_routed_to(target, &alert.condition) && !alert.notified.contains(&target.name)
 }
 
-/// The changes that make the ledger's alerts match the conditions in `holding`. Alerts of the `unknown` kinds, which
-/// cannot be evaluated now, stay open. A silence opens no alert, and does not resolve one that is open.
+/// The changes that make the ledger's alerts match the conditions in `present`. Alerts of the `unevaluated_kinds`,
+/// which cannot be evaluated now, stay open. A silence opens no alert, and does not resolve one that is open.
 pub fn changes(
     ledger: &Ledger,
     records: &RecordSet,
-    mut holding: BTreeMap<Hash, Condition>,
-    unknown: &[IssueKind],
+    mut present: BTreeMap<Hash, Condition>,
+    unevaluated_kinds: &[IssueKind],
     now: UnixMillis,
 ) -> Vec<AlertChange> {
     let mut changes = Vec::new();
     let mut free_slots = limits::ALERTS_MAX;
     for (key, alert) in ledger.alerts(None) {
         free_slots = free_slots.saturating_sub(1);
-        match holding.remove(key) {
+        match present.remove(key) {
             Some(condition) => changes.extend(changes_while_holding(records, *key, alert, condition, now)),
-            None => changes.extend(change_after_end(records, *key, alert, unknown, now)),
+            None => changes.extend(change_after_end(records, *key, alert, unevaluated_kinds, now)),
         }
     }
 
-    let mut new: Vec<Condition> =
-        holding.into_values().filter(|condition| !records.is_silenced(condition, now)).collect();
-    new.sort_by_key(|condition| std::cmp::Reverse(condition.issue.severity));
-    changes.extend(new.into_iter().take(free_slots).map(AlertChange::Holds));
+    let mut new_conditions: Vec<Condition> =
+        present.into_values().filter(|condition| !records.is_silenced(condition, now)).collect();
+    new_conditions.sort_by_key(|condition| std::cmp::Reverse(condition.issue.severity));
+    changes.extend(new_conditions.into_iter().take(free_slots).map(AlertChange::Holds));
     changes
 }
 
@@ -171,11 +171,11 @@ fn change_after_end(
     records: &RecordSet,
     key: Hash,
     alert: &Alert,
-    unknown: &[IssueKind],
+    unevaluated_kinds: &[IssueKind],
     now: UnixMillis,
 ) -> Option<AlertChange> {
     let Some(resolved_at) = alert.over else {
-        let is_evaluated = !unknown.contains(&alert.condition.issue.kind);
+        let is_evaluated = !unevaluated_kinds.contains(&alert.condition.issue.kind);
         return is_evaluated.then_some(AlertChange::Over(key));
     };
     let is_delivered = !records.targets().any(|(target, _)| is_owed(target, alert));
@@ -232,24 +232,24 @@ impl Reminders {
     }
 
     /// Replaces the current conditions, each with its reminder interval. `rank` orchestrators take their turn before
-    /// this one. `now` is the monotonic time, and `time` that of the wall clock.
-    pub fn note(&mut self, holding: Vec<(Condition, Duration)>, rank: usize, (now, time): (Duration, UnixMillis)) {
-        let mut before = std::mem::take(&mut self.0);
-        for (condition, wait) in holding {
+    /// this one. `now` is the monotonic time, and `wall_time` that of the wall clock.
+    pub fn note(&mut self, present: Vec<(Condition, Duration)>, rank: usize, (now, wall_time): (Duration, UnixMillis)) {
+        let mut previous = std::mem::take(&mut self.0);
+        for (condition, interval) in present {
             let key = condition.key();
-            let reminder = match before.remove(&key).filter(|known| known.alert.over.is_none()) {
-                Some(known) => Reminder { alert: Alert { condition, ..known.alert }, ..known },
+            let reminder = match previous.remove(&key).filter(|existing| existing.alert.over.is_none()) {
+                Some(existing) => Reminder { alert: Alert { condition, ..existing.alert }, ..existing },
                 None => {
-                    let alert = Alert { condition, entry: 0, since: time, over: None, notified: Vec::new() };
-                    Reminder { alert, due: now + wait * (rank as u32 + 1) }
+                    let alert = Alert { condition, entry: 0, since: wall_time, over: None, notified: Vec::new() };
+                    Reminder { alert, due: now + interval * (rank as u32 + 1) }
                 }
             };
             self.0.entry(key).or_insert(reminder);
         }
         // These conditions have ended. A reminder stays only for a while, and only if this node must send a resolution.
-        for (key, mut reminder) in before {
-            reminder.end(time);
-            if reminder.alert.over.is_some_and(|over| time < over.plus_secs(*WAIT_SECS.end())) {
+        for (key, mut reminder) in previous {
+            reminder.end(wall_time);
+            if reminder.alert.over.is_some_and(|over| wall_time < over.plus_secs(*WAIT_SECS.end())) {
                 self.0.insert(key, reminder);
             }
         }
@@ -265,11 +265,11 @@ impl Reminders {
 
     /// Gives unsent reminders the ids of the matching alerts in the ledger. Their contents stay as observed locally.
     pub fn adopt_ids(&mut self, ledger: &Ledger) {
-        for (key, noted) in ledger.alerts(None).filter(|(_, noted)| noted.over.is_none()) {
+        for (key, logged) in ledger.alerts(None).filter(|(_, logged)| logged.over.is_none()) {
             let alert = self.0.get_mut(key).map(|reminder| &mut reminder.alert);
             if let Some(alert) = alert.filter(|alert| alert.notified.is_empty() && alert.over.is_none()) {
-                alert.entry = noted.entry;
-                alert.since = noted.since;
+                alert.entry = logged.entry;
+                alert.since = logged.since;
             }
         }
     }

@@ -149,14 +149,16 @@ impl ClusterIssues {
 
     /// Explains the outage of a storage by this directory, which is missing on the storage's machine.
     pub fn blame_missing_disk(&mut self, storage: &str, directory: &str) {
-        for issue in self.iter_mut().filter(|it| it.kind == IssueKind::StorageUnreachable && it.about == storage) {
+        for issue in
+            self.iter_mut().filter(|issue| issue.kind == IssueKind::StorageUnreachable && issue.about == storage)
+        {
             issue.reword(|unreachable| storages::not_mounted(unreachable, directory));
         }
     }
 
     /// Whether the cluster can commit changes.
     pub fn can_commit(&self) -> bool {
-        !self.0.iter().any(|it| describe(it.kind.clone()).blocks_commits)
+        !self.0.iter().any(|issue| describe(issue.kind.clone()).blocks_commits)
     }
 
     /// Whether some issue may be gone in a few seconds, so that checking again is worthwhile.

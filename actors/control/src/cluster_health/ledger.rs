@@ -8,7 +8,7 @@ use crate::{
 
 /// Checks the ledger backup, which is all that remains if every orchestrator is lost.
 pub(super) fn backup(answers: &Answers, wording: &Wording, issues: &mut ClusterIssues) {
-    if answers.inspections.iter().flatten().any(|seen| seen.importing) {
+    if answers.inspections.iter().flatten().any(|inspection| inspection.importing) {
         issues.add(cluster::rebuilding());
         return;
     }

@@ -56,7 +56,12 @@ fn ledger_backup((records, ledger): (&RecordSet, &Ledger), volumes: usize) -> Op
     // A pruned ledger stays the same size, so a large fleet may stay above the half for good.
     let is_steady = !needs_upgrade && unpruned.is_none();
     let severity = if is_steady && !is_near(volumes, limit) { Severity::Info } else { Severity::Warning };
-    Some(problem::limits::ledger_backup(volumes, needs_upgrade, unpruned.map(|it| it.name.as_str()), severity))
+    Some(problem::limits::ledger_backup(
+        volumes,
+        needs_upgrade,
+        unpruned.map(|storage| storage.name.as_str()),
+        severity,
+    ))
 }
 
 /// The issue of a policy index that is near the size limit of a record. One signed record lists all policies.
@@ -93,20 +98,21 @@ pub(super) fn of_storage((records, ledger): (&RecordSet, &Ledger), storage: &Sto
     let (_, schedule) = ledger.prune_schedule(repository);
     let is_scheduled = schedule.is_some();
     let mut issues = Vec::new();
-    for ((_, id), reuse) in ledger.reuses().filter(|((stored_in, _), _)| stored_in == repository) {
+    for ((_, id), dedup) in ledger.reuses().filter(|((stored_in, _), _)| stored_in == repository) {
         let Some(domain) = records.domain(id) else { continue };
         let about = format!("{}/{}", storage.name, domain.name);
 
         // A run with --now does not wait between its batches.
-        let waits = is_scheduled && ledger.prune_options(repository, id).is_some_and(|options| !options.now);
-        if waits && ledger.batches_of_unfinished_prune(repository, id) >= PRUNE_BATCHES_MAX {
+        let waits_between_batches =
+            is_scheduled && ledger.prune_options(repository, id).is_some_and(|options| !options.now);
+        if waits_between_batches && ledger.batches_of_unfinished_prune(repository, id) >= PRUNE_BATCHES_MAX {
             issues.push((about.clone(), problem::limits::slow_prunes(&about, &storage.name)));
         }
 
         let limit = limits::SHARED_SEGMENTS_MAX;
-        let shared = reuse.published().values().filter(|segment| segment.scope.is_none()).count();
-        if is_near(shared, limit) {
-            issues.push((about.clone(), problem::limits::segments(&about, shared)));
+        let shared_segments = dedup.published().values().filter(|segment| segment.scope.is_none()).count();
+        if is_near(shared_segments, limit) {
+            issues.push((about.clone(), problem::limits::segments(&about, shared_segments)));
         }
     }
     issues.truncate(DOMAINS_MAX);
@@ -122,15 +128,15 @@ pub struct Backlog {
 }
 
 impl Backlog {
-    /// Counts the chains whose publication or attestation is overdue. `time` is the cluster's time.
-    pub fn update(&mut self, (records, ledger): (&RecordSet, &Ledger), time: UnixMillis, now: Duration) {
-        let overdue = UnixMillis(time.0.saturating_sub(OVERDUE_SECS * 1000));
+    /// Counts the chains whose publication or attestation is overdue.
+    pub fn update(&mut self, (records, ledger): (&RecordSet, &Ledger), cluster_time: UnixMillis, now: Duration) {
+        let overdue_before = UnixMillis(cluster_time.0.saturating_sub(OVERDUE_SECS * 1000));
         let is_served = |(client, repository): &(ClientId, RepositoryId)| {
             let is_readable = records.storage(repository).is_some_and(|storage| !storage.has(StorageFlag::Archive));
             is_readable && !records.is_storage_removed(repository) && !records.client_revoked(client)
         };
-        let unpublished = ledger.unpublished_before(overdue).into_iter().filter(is_served).count();
-        let unattested = ledger.unattested_before(overdue).into_iter().filter(is_served).count();
+        let unpublished = ledger.unpublished_before(overdue_before).into_iter().filter(is_served).count();
+        let unattested = ledger.unattested_before(overdue_before).into_iter().filter(is_served).count();
         if unpublished + unattested == 0 {
             *self = Self::default();
             return;

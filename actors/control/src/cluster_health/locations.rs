@@ -53,8 +53,8 @@ impl LocationCase<'_> {
     /// The location's issues, each with the name under which it is alerted.
     pub fn issues(&self) -> Vec<(String, HealthIssue)> {
         let about = if self.is_primary { self.storage.to_owned() } else { format!("{}/{}", self.storage, self.name()) };
-        let found = [self.emptied(), self.full().or_else(|| self.shortage()), self.expiry(), self.deletion()];
-        found.into_iter().flatten().map(|issue| (about.clone(), issue)).collect()
+        let issues = [self.emptied(), self.full().or_else(|| self.shortage()), self.expiry(), self.deletion()];
+        issues.into_iter().flatten().map(|issue| (about.clone(), issue)).collect()
     }
 
     fn name(&self) -> &str {

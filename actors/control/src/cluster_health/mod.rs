@@ -1,7 +1,7 @@
 //! Cluster health: turns the orchestrators' answers into issues, each with a severity and a next step.
 //!
 //! Invariant: a problem means that some or all backups cannot be made now, or not be relied on; everything else
-//! is a warning or a note. `nuthatch status`, the web page and every orchestrator run the same `check`.
+//! is a warning or a note. `nuthatch status`, the web page and every orchestrator run the same `check_cluster`.
 
 mod configuration;
 mod consensus;
@@ -102,7 +102,7 @@ pub struct Answers {
 impl Answers {
     /// The state of the ledger backup, as the leader reports it.
     pub fn ledger_backup(&self) -> Option<&BackupStatus> {
-        self.inspections.iter().find_map(|seen| seen.as_ref().ok()?.backup.as_ref())
+        self.inspections.iter().find_map(|inspection| inspection.as_ref().ok()?.backup.as_ref())
     }
 
     /// The highest cluster version that any orchestrator has applied.

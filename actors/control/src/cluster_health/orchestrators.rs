@@ -16,21 +16,23 @@ const FREE_BYTES_MIN: u64 = 512 << 20;
 
 /// Explains why each orchestrator that returned no status did not.
 pub(super) fn offline(view: &ClusterView<'_>, answers: &Answers, issues: &mut ClusterIssues) {
-    for ((node, status), seen) in view.nodes.iter().zip(&answers.inspections) {
+    for ((node, status), inspection) in view.nodes.iter().zip(&answers.inspections) {
         let Err(failure) = status else { continue };
         let name = &node.name;
         let error = &failure.message;
-        let issue = match seen {
-            Ok(seen) if seen.readiness == Readiness::Unfit => issues.add(cluster::unfit(name, &seen.why)),
-            Ok(seen) if seen.readiness == Readiness::Waiting && !view.keyset.orchestrators.is_empty() => {
+        let issue = match inspection {
+            Ok(inspection) if inspection.readiness == Readiness::Unfit => {
+                issues.add(cluster::unfit(name, &inspection.why))
+            }
+            Ok(inspection) if inspection.readiness == Readiness::Waiting && !view.keyset.orchestrators.is_empty() => {
                 issues.add(cluster::waiting(name))
             }
-            Ok(seen) if seen.readiness == Readiness::Removed => issues.add(cluster::removed(name)),
+            Ok(inspection) if inspection.readiness == Readiness::Removed => issues.add(cluster::removed(name)),
             // A running orchestrator must not be replaced. Its peers notice within seconds if it has stopped.
             _ if is_seen_alive(view, node) => issues.add(cluster::unreachable_from_here(name, error)),
             _ => issues.add(cluster::down(name, error)),
         };
-        issue.is_transient |= seen.as_ref().is_ok_and(|seen| seen.readiness == Readiness::Waiting);
+        issue.is_transient |= inspection.as_ref().is_ok_and(|inspection| inspection.readiness == Readiness::Waiting);
         issue.about(name);
     }
 }
@@ -68,8 +70,10 @@ pub(super) fn reported(view: &ClusterView<'_>, issues: &mut ClusterIssues) {
 
 pub(super) fn disks(view: &ClusterView<'_>, answers: &Answers, wording: &Wording, issues: &mut ClusterIssues) {
     let is_nearly_full = |disk: &&DiskSpaceReport| disk.free < FREE_BYTES_MIN.min(disk.total / 10);
-    for ((node, _), seen) in view.nodes.iter().zip(&answers.examinations) {
-        let Some(disk) = seen.as_ref().ok().and_then(|seen| seen.disk.as_ref()).filter(is_nearly_full) else {
+    for ((node, _), diagnostics) in view.nodes.iter().zip(&answers.examinations) {
+        let Some(disk) =
+            diagnostics.as_ref().ok().and_then(|diagnostics| diagnostics.disk.as_ref()).filter(is_nearly_full)
+        else {
             continue;
         };
         let free = (wording.bytes)(disk.free);
@@ -80,10 +84,11 @@ pub(super) fn disks(view: &ClusterView<'_>, answers: &Answers, wording: &Wording
 
 /// Reports orchestrators that run an older release than the others.
 pub(super) fn versions(view: &ClusterView<'_>, answers: &Answers, issues: &mut ClusterIssues) {
-    let mut versions: Vec<&str> = answers.inspections.iter().flatten().map(|seen| seen.agent.as_str()).collect();
+    let mut versions: Vec<&str> =
+        answers.inspections.iter().flatten().map(|inspection| inspection.agent.as_str()).collect();
     // As text, 0.10.0 would sort before 0.9.0.
-    let number = |agent: &str| semver::Version::parse(agent.strip_prefix("nuthatch/")?).ok();
-    versions.sort_unstable_by_key(|agent| (number(agent), *agent));
+    let parse_version = |agent: &str| semver::Version::parse(agent.strip_prefix("nuthatch/")?).ok();
+    versions.sort_unstable_by_key(|agent| (parse_version(agent), *agent));
     versions.dedup();
     let [oldest, .., newest] = versions[..] else { return };
 

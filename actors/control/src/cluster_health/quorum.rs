@@ -64,11 +64,11 @@ pub fn may_lose_one(view: &ClusterView<'_>, answers: &Answers, issues: &ClusterI
 
 /// Whether all but one of the orchestrators that answered cannot reach some storage.
 fn is_a_storage_reached_by_only_one(answers: &Answers) -> bool {
-    let examinations: Vec<_> = answers.examinations.iter().flatten().collect();
-    let failures: Vec<_> = examinations.iter().flat_map(|examination| &examination.unreachable).collect();
+    let diagnostics: Vec<_> = answers.examinations.iter().flatten().collect();
+    let failures: Vec<_> = diagnostics.iter().flat_map(|of_node| &of_node.unreachable).collect();
     failures.iter().any(|failure| {
         let failing_count = failures.iter().filter(|other| other.storage == failure.storage).count();
-        failing_count + 1 == examinations.len()
+        failing_count + 1 == diagnostics.len()
     })
 }
 

@@ -49,20 +49,20 @@ pub fn single_points(view: &ClusterView<'_>, storages: &[Storage]) -> Vec<Single
     }
 
     let states = view.storages();
-    let mut found = Vec::new();
+    let mut points = Vec::new();
     for storage in storages {
         let host = host_of(&storage.endpoint);
         let is_built_in = states.iter().any(|state| state.repository == storage.repository && state.is_built_in());
         if is_built_in || voters_by_host.contains_key(host) {
-            found.push(SinglePoint::Storage { name: storage.name.clone(), host: host.into() });
+            points.push(SinglePoint::Storage { name: storage.name.clone(), host: host.into() });
         }
     }
 
     voters_by_host.retain(|_, count| *count > quorum::tolerated_failures(view.voters.len()));
-    found.extend(
+    points.extend(
         voters_by_host.into_iter().map(|(host, count)| SinglePoint::Orchestrators { host: host.into(), count }),
     );
-    found
+    points
 }
 
 /// The host of a URL or of `host:port`.

@@ -30,7 +30,7 @@ pub struct Reading {
 /// The space of a location: that of its disk or of its stated capacity, whichever runs out first.
 pub(super) fn of(
     reading: Reading,
-    stated: Option<u64>,
+    stated_capacity: Option<u64>,
     stored: u64,
     growth_per_day: Option<u64>,
 ) -> Option<StorageSpace> {
@@ -39,8 +39,8 @@ pub(super) fn of(
         StorageSpace { capacity, free, is_stated, growth_per_day }
     };
     let measured = reading.disk.map(|(capacity, free)| space(capacity, free, false));
-    let stated = stated.map(|capacity| space(capacity, capacity.saturating_sub(stored), true));
-    measured.into_iter().chain(stated).min_by_key(|space| space.free)
+    let stated_capacity = stated_capacity.map(|capacity| space(capacity, capacity.saturating_sub(stored), true));
+    measured.into_iter().chain(stated_capacity).min_by_key(|space| space.free)
 }
 
 /// The recent average growth of a repository. `first_backups` has the bytes of machines' first backups by day, which
@@ -52,8 +52,8 @@ pub(super) fn growth_per_day(history: &[UsageSample], first_backups: &BTreeMap<u
     for (before, sample) in recent.iter().zip(&recent[1..]) {
         // Clients count these bytes themselves, so a false figure must not hide the growth of other days.
         let rise = sample.stored.saturating_sub(before.stored);
-        let first = first_backups.get(&sample.day.day()).copied().unwrap_or(0);
-        grown = grown.saturating_sub(first.min(rise));
+        let first_backup_bytes = first_backups.get(&sample.day.day()).copied().unwrap_or(0);
+        grown = grown.saturating_sub(first_backup_bytes.min(rise));
     }
     let days = recent.len() as u64 - 1;
     (days >= GROWTH_DAYS_MIN).then(|| grown / days)

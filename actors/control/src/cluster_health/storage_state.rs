@@ -39,10 +39,12 @@ pub fn describe_storages(
     findings: &BTreeMap<(RepositoryId, Slot), Findings>,
     now: UnixMillis,
 ) -> Vec<StorageHealth> {
-    let all = copies::status(records, ledger);
+    let statuses = copies::status(records, ledger);
     let mut storages: Vec<StorageHealth> =
-        all.iter().map(|it| describe((records, ledger), it, findings, now)).collect();
-    storages.sort_by_key(|it| Reverse((it.is_full, it.issues.iter().map(|(_, issue)| issue.severity).max())));
+        statuses.iter().map(|storage| describe((records, ledger), storage, findings, now)).collect();
+    storages.sort_by_key(|storage| {
+        Reverse((storage.is_full, storage.issues.iter().map(|(_, issue)| issue.severity).max()))
+    });
     storages
 }
 
@@ -77,8 +79,8 @@ fn describe(
         let Some(location) = &record.and_then(|record| record.location(status.slot)) else { continue };
         let findings = &findings.get(&(repository, status.slot)).cloned().unwrap_or_default();
         let is_primary = status.slot == locations.primary.slot;
-        let stated = if is_primary { record.and_then(|record| record.capacity()) } else { None };
-        let space = space::of(findings.reading, stated, stored, growth);
+        let stated_capacity = if is_primary { record.and_then(|record| record.capacity()) } else { None };
+        let space = space::of(findings.reading, stated_capacity, stored, growth);
         let state = &status.state;
         if is_primary {
             storage.space = space;
@@ -93,8 +95,8 @@ fn describe(
         } else {
             storage.copies.push((status.name.clone(), None));
         }
-        let case = LocationCase { storage: &locations.name, location, is_primary, state, findings, space, stored };
-        storage.issues.extend(case.issues());
+        let facts = LocationCase { storage: &locations.name, location, is_primary, state, findings, space, stored };
+        storage.issues.extend(facts.issues());
     }
 
     for (about, issue) in copy_issues(locations, record, now) {
@@ -103,9 +105,10 @@ fn describe(
     storage
 }
 
-/// Adds an issue. A location has one alert of each kind, so a second issue of a kind only extends the text of the first.
+/// Adds an issue. A location has one alert of each kind, so a second issue of a kind only extends the text of the
+/// first.
 fn add_or_merge(issues: &mut Vec<(String, HealthIssue)>, about: String, issue: HealthIssue) {
-    match issues.iter_mut().find(|(known, first)| *known == about && first.kind == issue.kind) {
+    match issues.iter_mut().find(|(subject, first)| *subject == about && first.kind == issue.kind) {
         None => issues.push((about, issue)),
         // The issue of an emptied copy already explains why its rounds fail.
         Some(_) if issue.kind == IssueKind::CopyFailing => {}
@@ -125,34 +128,35 @@ fn stopped_prunes((records, ledger): (&RecordSet, &Ledger), storage: &StorageCop
         return Vec::new();
     }
     let domains = ledger.reuses().filter(|((repository, _), _)| *repository == storage.repository);
-    let stopped = domains.filter_map(|((_, domain), reuse)| {
-        let problem = reuse.pruning().last()?.problem.as_ref()?;
+    let stopped = domains.filter_map(|((_, domain), dedup)| {
+        let problem = dedup.pruning().last()?.problem.as_ref()?;
         let about = format!("{}/{}", storage.name, records.domain(domain)?.name);
         Some((about, issues::prune_stopped(&storage.name, problem)))
     });
     stopped.take(PRUNES_MAX).collect()
 }
 
-/// The issues of a storage's copies, and recent repairs in any of its locations, each with the name of what it is about.
+/// The issues of a storage's copies, and recent repairs in any of its locations, each with the name of what it is
+/// about.
 fn copy_issues(storage: &StorageCopies, record: Option<&Storage>, now: UnixMillis) -> Vec<(String, HealthIssue)> {
     let name = &storage.name;
-    let mut found = Vec::new();
+    let mut issues = Vec::new();
     let about = |location: &LocationStatus| format!("{name}/{}", location.name);
     if storage.copies.is_empty() {
-        found.push((name.clone(), problem::copies::none(name)));
+        issues.push((name.clone(), problem::copies::none(name)));
     }
     for copy in &storage.copies {
         for issue in issues_of_copy(copy, record, now) {
-            found.push((about(copy), issue));
+            issues.push((about(copy), issue));
         }
     }
     for location in std::iter::once(&storage.primary).chain(&storage.copies) {
         let Some(repairs) = copies::recent_repairs(location, now) else { continue };
         let is_read_since = location.state.scrub.completed.is_some_and(|completed| completed >= repairs.at);
         let issue = problem::storages::repaired(&location.name, repairs.recent, repairs.at, is_read_since);
-        found.push((about(location), issue));
+        issues.push((about(location), issue));
     }
-    found
+    issues
 }
 
 /// The issues that the ledger's state of one copy shows.
@@ -210,9 +214,9 @@ fn issues_of_copy(copy: &LocationStatus, record: Option<&Storage>, now: UnixMill
 
 /// The issue of a copy that cannot restore some snapshots. Its wording depends on whether the primary has their data.
 fn incomplete(copy: &LocationStatus, shortfall: &CopyShortfall) -> HealthIssue {
-    let holdings = copies::Holdings::of(&copy.state);
-    let is_exact = !holdings.damage().has_unlisted_snapshots && holdings.damage().unchecked.is_empty();
-    let gap = if copy.state.damage().is_none() {
+    let contents = copies::Holdings::of(&copy.state);
+    let is_exact = !contents.damage().has_unlisted_snapshots && contents.damage().unchecked.is_empty();
+    let source = if copy.state.damage().is_none() {
         Gap::Unknown
     } else if shortfall.curable == 0 {
         Gap::Shared
@@ -221,7 +225,7 @@ fn incomplete(copy: &LocationStatus, shortfall: &CopyShortfall) -> HealthIssue {
     } else {
         Gap::Online
     };
-    problem::copies::incomplete(&copy.name, shortfall.snapshots, is_exact, gap)
+    problem::copies::incomplete(&copy.name, shortfall.snapshots, is_exact, source)
 }
 
 #[cfg(test)]

@@ -11,16 +11,16 @@ use crate::{advice::sentences, problem};
 pub(super) fn state(view: &ClusterView<'_>, answers: &Answers, issues: &mut ClusterIssues) {
     let storages = view.storages();
     // The leader's list is fresher, and also has the buckets that refuse the ledger's backups.
-    let full: Vec<String> = match answers.ledger_backup() {
+    let full_storages: Vec<String> = match answers.ledger_backup() {
         Some(backup) => backup.full.clone(),
-        None => storages.iter().filter(|it| it.is_full).map(|it| it.name.clone()).collect(),
+        None => storages.iter().filter(|storage| storage.is_full).map(|storage| storage.name.clone()).collect(),
     };
-    for name in &full {
+    for name in &full_storages {
         issues.add(problem::storages::full(name)).about(name);
     }
     for (about, issue) in storages.into_iter().flat_map(|storage| storage.issues) {
         let is_about_space = matches!(issue.kind, IssueKind::StorageLow | IssueKind::StorageFull);
-        let is_already_reported = is_about_space && full.contains(&about);
+        let is_already_reported = is_about_space && full_storages.contains(&about);
         if !is_already_reported {
             issues.add(issue).about(&about);
         }
@@ -31,8 +31,8 @@ pub(super) fn state(view: &ClusterView<'_>, answers: &Answers, issues: &mut Clus
 pub(super) fn reachability(view: &ClusterView<'_>, answers: &Answers, issues: &mut ClusterIssues) {
     // For each storage, the first error and the orchestrators that cannot reach it.
     let mut unreachable: BTreeMap<&str, (&str, Vec<&str>)> = BTreeMap::new();
-    for ((node, _), seen) in view.nodes.iter().zip(&answers.examinations) {
-        for storage in seen.iter().flat_map(|seen| &seen.unreachable) {
+    for ((node, _), diagnostics) in view.nodes.iter().zip(&answers.examinations) {
+        for storage in diagnostics.iter().flat_map(|diagnostics| &diagnostics.unreachable) {
             let (_, names) = unreachable.entry(&storage.storage).or_insert((storage.why.as_str(), Vec::new()));
             names.push(&node.name);
         }
@@ -40,7 +40,7 @@ pub(super) fn reachability(view: &ClusterView<'_>, answers: &Answers, issues: &m
     let answering_count = answers.examinations.iter().flatten().count();
     for (storage, (error, names)) in unreachable {
         if names.len() == answering_count {
-            let is_built_in = view.storages().iter().any(|it| it.name == storage && it.is_built_in());
+            let is_built_in = view.storages().iter().any(|health| health.name == storage && health.is_built_in());
             let outage = sentences::outage(error);
             let issue = issues.add(problem::storages::unreachable(storage, outage, error, is_built_in));
             issue.outage = Some(outage);

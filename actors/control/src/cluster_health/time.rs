@@ -35,9 +35,9 @@ pub fn ahead<'a>(view: &ClusterView<'a>) -> Option<(&'a NodeStatus, TimeAhead)> 
 /// Lists the entries with a wrong date, such as `31 snapshots, 2 clients`.
 pub fn misdated(ahead: &TimeAhead, wording: &Wording) -> String {
     let counts = [(ahead.snapshots, "snapshot"), (ahead.clients, "client"), (ahead.leases, "open lease")];
-    let some = counts.into_iter().filter(|(count, _)| *count > 0);
-    let some: Vec<String> = some.map(|(count, noun)| (wording.counted)(count, noun)).collect();
-    if some.is_empty() { "0 snapshots, clients or leases".into() } else { some.join(", ") }
+    let nonzero = counts.into_iter().filter(|(count, _)| *count > 0);
+    let nonzero: Vec<String> = nonzero.map(|(count, noun)| (wording.counted)(count, noun)).collect();
+    if nonzero.is_empty() { "0 snapshots, clients or leases".into() } else { nonzero.join(", ") }
 }
 
 /// Reports the clocks that are far from the median, including the caller's, and a cluster time that is ahead.

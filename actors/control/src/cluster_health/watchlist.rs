@@ -35,14 +35,16 @@ struct Entry {
 impl Watchlist {
     /// Replaces the issues. `cluster` is the cluster's name.
     pub fn update(&mut self, issues: &ClusterIssues, cluster: &str, now: Duration) {
-        let mut before = std::mem::take(&mut self.entries);
+        let mut previous = std::mem::take(&mut self.entries);
         for cluster_issue in issues.problems().chain(issues.warnings()).chain(issues.notes()) {
             let condition = condition(cluster_issue, cluster);
             let key = condition.key();
             let severity = cluster_issue.severity;
-            let mut entry = match before.remove(&key) {
-                Some(known) if known.condition.issue.severity == severity && now < known.refreshed + REFRESH => known,
-                Some(known) => Entry { condition, due: known.due, refreshed: now },
+            let mut entry = match previous.remove(&key) {
+                Some(watched) if watched.condition.issue.severity == severity && now < watched.refreshed + REFRESH => {
+                    watched
+                }
+                Some(watched) => Entry { condition, due: watched.due, refreshed: now },
                 None => Entry { condition, due: grace(cluster_issue).map(|grace| now + grace), refreshed: now },
             };
             // The cause has its own alert. Once that is over, the consequence gets time to end too.
@@ -61,7 +63,7 @@ impl Watchlist {
 
     /// Whether there is an issue of this kind about this subject.
     pub fn has(&self, kind: &IssueKind, about: &str) -> bool {
-        self.current().any(|it| it.issue.kind == *kind && it.about == about)
+        self.current().any(|condition| condition.issue.kind == *kind && condition.about == about)
     }
 
     /// The conditions that should have an alert now, given those of the cluster's `open` alerts.

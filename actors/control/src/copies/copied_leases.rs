@@ -29,8 +29,8 @@ impl CopiedLeases {
     /// The leases of the snapshots that a copy could restore.
     pub fn of(ledger: &Ledger, repository: &RepositoryId, state: &LocationState) -> Self {
         let mut copied = Self::default();
-        let holdings = Holdings::of(state);
-        let damage = holdings.damage();
+        let contents = Holdings::of(state);
+        let damage = contents.damage();
         // A round that cannot copy a commit holds back those of the purged snapshots too.
         let lacks_commit = damage.keys().any(|key| matches!(key.prefix, ObjectPrefix::Snapshot(_)));
         let may_have_held_back = lacks_commit || damage.unlisted_objects > 0 || damage.has_unlisted_snapshots;
@@ -39,7 +39,7 @@ impl CopiedLeases {
         }
         let Some(round) = state.round else { return copied };
 
-        let is_restorable = |snapshot: &&SnapshotRecord| holdings.restorable_in(ledger, snapshot) == Restorable::Yes;
+        let is_restorable = |snapshot: &&SnapshotRecord| contents.restorable_in(ledger, snapshot) == Restorable::Yes;
         for client in ledger.enrollments().map(|enrollment| &enrollment.client) {
             let covered = ledger.history_in(client, repository).filter(is_restorable);
             copied.committed.extend(covered.map(|snapshot| snapshot.commit.lease));

@@ -2,8 +2,8 @@
 //!
 //! A round is one run that transfers objects between the primary and a copy.
 //!
-//! Invariant: a snapshot is restorable only if a round has covered it, and a check has ruled out that it needs any of the
-//! objects which are known to be missing or corrupt in the copy (I25).
+//! Invariant: a snapshot is restorable only if a round has covered it, and a check has ruled out that it needs any of
+//! the objects which are known to be missing or corrupt in the copy (I25).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -82,7 +82,8 @@ impl Holdings {
         self.restorable(snapshot, ledger.corrected(snapshot.at))
     }
 
-    /// Counts the listed snapshots from before the last round that the copy cannot restore. None before the first round.
+    /// Counts the listed snapshots from before the last round that the copy cannot restore. None before the first
+    /// round.
     ///
     /// A snapshot whose commit the primary lacks too is no fault of the copy, and counts only once it has returned.
     pub fn shortfall(&self, ledger: &Ledger, repository: &RepositoryId) -> Option<CopyShortfall> {
@@ -96,7 +97,7 @@ impl Holdings {
         shortfall.is_exhausted = !suspects.is_empty() && self.lacks_all(suspects.keys());
         for client in self.affected_clients(ledger) {
             let damaged_in_primary = ledger.incomplete_snapshots(&client);
-            for snapshot in ledger.history_in(&client, repository).filter(|it| !ledger.is_forgotten(it)) {
+            for snapshot in ledger.history_in(&client, repository).filter(|snapshot| !ledger.is_forgotten(snapshot)) {
                 let restorable = self.restorable_in(ledger, snapshot);
                 let is_commit_lost = suspects.get(&commit_key(snapshot)).is_some_and(|is_missing| *is_missing);
                 if matches!(restorable, Restorable::Yes | Restorable::NotCopied) || is_commit_lost {
@@ -113,8 +114,10 @@ impl Holdings {
     /// Whether a round with the copy may return data that a client's snapshots lack in the primary.
     pub fn may_repair(&self, ledger: &Ledger, repository: &RepositoryId, client: &ClientId) -> bool {
         let damaged_in_primary = ledger.incomplete_snapshots(client);
-        let mut damaged =
-            ledger.history_in(client, repository).filter(|it| damaged_in_primary.contains(&it.id)).peekable();
+        let mut damaged = ledger
+            .history_in(client, repository)
+            .filter(|snapshot| damaged_in_primary.contains(&snapshot.id))
+            .peekable();
         if damaged.peek().is_none() {
             return false;
         }
@@ -146,7 +149,7 @@ pub fn commit_key(snapshot: &SnapshotRecord) -> ObjectKey {
 /// The primary's suspect objects, each with whether it is missing.
 fn suspects(ledger: &Ledger, repository: &RepositoryId) -> BTreeMap<ObjectKey, bool> {
     let domains = ledger.reuses().filter(|((stored_in, _), _)| stored_in == repository);
-    domains.flat_map(|(_, reuse)| reuse.suspects()).map(|suspect| (suspect.key, suspect.is_missing)).collect()
+    domains.flat_map(|(_, dedup)| dedup.suspects()).map(|suspect| (suspect.key, suspect.is_missing)).collect()
 }
 
 /// Fits the findings of a check into the ledger's record. `lacks_data` is asked about each unpurged snapshot.
@@ -163,21 +166,21 @@ pub fn record_damage(
 
     let is_unpurged = |snapshot: &&SnapshotRecord| {
         let forgotten = ledger.disposition_of(snapshot).and_then(|disposition| disposition.forgotten().copied());
-        forgotten.is_none_or(|it| it.purged.is_none() && it.by != ForgottenBy::Rebuild)
+        forgotten.is_none_or(|forgotten| forgotten.purged.is_none() && forgotten.by != ForgottenBy::Rebuild)
     };
     let mut snapshots = Vec::new();
     for client in ledger.enrollments().map(|enrollment| enrollment.client) {
-        let mut open: Option<SnapshotRange> = None;
+        let mut current_range: Option<SnapshotRange> = None;
         for snapshot in ledger.history_in(&client, repository).filter(is_unpurged) {
             let sequence = snapshot.commit.sequence;
             if lacks_data(snapshot) {
                 // The history is newest first, so a range grows at its start.
-                open.get_or_insert(SnapshotRange { client, first: sequence, last: sequence }).first = sequence;
+                current_range.get_or_insert(SnapshotRange { client, first: sequence, last: sequence }).first = sequence;
             } else {
-                snapshots.extend(open.take());
+                snapshots.extend(current_range.take());
             }
         }
-        snapshots.extend(open);
+        snapshots.extend(current_range);
     }
     let has_unlisted_snapshots = snapshots.len() > limits::COPY_SNAPSHOT_RANGES_MAX;
     snapshots.truncate(limits::COPY_SNAPSHOT_RANGES_MAX);

@@ -160,12 +160,12 @@ impl Listing {
     pub fn extract(&mut self, mut matches: impl FnMut(&Object) -> bool) -> Self {
         let mut extracted = Self::default();
         for (&(directory, byte), shard) in &mut self.0 {
-            let mut some: Vec<_> =
+            let mut matching: Vec<_> =
                 shard.extract_if(.., |(name, _)| matches(&Object { directory, name: *name })).collect();
-            if !some.is_empty() {
-                some.shrink_to_fit();
+            if !matching.is_empty() {
+                matching.shrink_to_fit();
                 shard.shrink_to_fit();
-                extracted.0.insert((directory, byte), some);
+                extracted.0.insert((directory, byte), matching);
             }
         }
         extracted

@@ -70,7 +70,7 @@ pub fn age_secs(copy: &LocationStatus, now: UnixMillis) -> Option<u64> {
     copy.state.round.map(|round| now.since(round.began) / 1000)
 }
 
-/// Whether a copy, as `status` describes it, cannot restore some listed snapshot from before its last round.
+/// Whether a copy, as `location_statuses` describes it, cannot restore some listed snapshot from before its last round.
 pub fn is_incomplete(state: &LocationState) -> bool {
     match state.shortfall() {
         Some(shortfall) => shortfall.snapshots > 0,
@@ -79,7 +79,8 @@ pub fn is_incomplete(state: &LocationState) -> bool {
     }
 }
 
-/// The start of a copy's last round, unless the copy is empty or incomplete. `state` must come from `status`.
+/// The start of a copy's last round, unless the copy is empty or incomplete. `state` must come from
+/// `location_statuses`.
 pub fn complete_as_of(state: &LocationState) -> Option<UnixMillis> {
     state.round.filter(|round| round.stored > 0 && !is_incomplete(state)).map(|round| round.began)
 }
@@ -92,7 +93,8 @@ pub fn is_late(copy: &LocationStatus, now: UnixMillis) -> bool {
 
 /// The repairs in a location, if the last one is recent enough to be reported.
 pub fn recent_repairs(location: &LocationStatus, now: UnixMillis) -> Option<CopyRepairs> {
-    let repairs = location.state.repairs.filter(|it| !crate::damage::refill::has_replaced(&location.settings, it));
+    let repairs =
+        location.state.repairs.filter(|repairs| !crate::damage::refill::has_replaced(&location.settings, repairs));
     repairs.filter(|repairs| now < repairs.at.plus_secs(limits::REPAIRS_RECENT_SECS))
 }
 
@@ -131,17 +133,17 @@ pub fn newest_copied<'a>(
 }
 
 /// Refuses a storage record that drops the locations, or that promotes a copy in which a sweep is deleting.
-pub fn check_change(ledger: &Ledger, known: &Storage, new: &Storage) -> Result<(), Failure> {
-    if known.has_locations() && !new.has_locations() && !new.has(StorageFlag::Removed) {
+pub fn check_change(ledger: &Ledger, current: &Storage, new: &Storage) -> Result<(), Failure> {
+    if current.has_locations() && !new.has_locations() && !new.has(StorageFlag::Removed) {
         return Err(Failure::invalid(format!(
             "this change would drop the copies and the scrub settings of the storage {:?}: upgrade nuthatch on this \
              machine, and run the command again",
-            known.name
+            current.name
         )));
     }
     let primary = new.primary();
     let progress = ledger.location_state(&new.repository, primary.slot).progress;
-    let is_promotion = primary.slot != known.primary().slot;
+    let is_promotion = primary.slot != current.primary().slot;
     if is_promotion && progress.is_some_and(|progress| progress.phase == CopyPhase::Deleting) {
         return Err(Failure::retry(format!(
             "pruned objects are being deleted from {:?}: promote it when {} shows that this has ended",

@@ -19,7 +19,8 @@ pub struct NewestLeases(BTreeMap<ClientId, LeaseId>);
 impl NewestLeases {
     /// Reads them for one repository.
     pub fn of(ledger: &Ledger, repository: &RepositoryId) -> Self {
-        let newest = ledger.enrollments().filter_map(|it| ledger.history_in(&it.client, repository).next());
+        let newest =
+            ledger.enrollments().filter_map(|enrollment| ledger.history_in(&enrollment.client, repository).next());
         Self(newest.map(|snapshot| (snapshot.client, snapshot.commit.lease)).collect())
     }
 

@@ -53,11 +53,11 @@ pub struct Due {
 
 impl Due {
     /// The work that is due in a location.
-    pub fn of(location: &Location, state: &LocationState, facts: Facts) -> Self {
+    pub fn of(location: &Location, state: &LocationState, inputs: Facts) -> Self {
         let is_readable = !location.storage.has(StorageFlag::Archive);
-        let sweep = !facts.is_primary && is_readable && is_sweep_due(location, state, facts.now);
-        let round = !facts.is_primary && (sweep || is_round_due(location, state, facts));
-        Self { round, sweep, prefixes: if is_readable { prefixes_due(location, state, facts.now) } else { 0 } }
+        let sweep = !inputs.is_primary && is_readable && is_sweep_due(location, state, inputs.now);
+        let round = !inputs.is_primary && (sweep || is_round_due(location, state, inputs));
+        Self { round, sweep, prefixes: if is_readable { prefixes_due(location, state, inputs.now) } else { 0 } }
     }
 }
 
@@ -68,18 +68,18 @@ pub fn is_just_promoted(primary: &Location, now: UnixMillis) -> bool {
 
 /// Whether a round is due: at once for a new copy or leader, on request or after an error, and otherwise after a delay
 /// that depends on the changes in the primary.
-fn is_round_due(location: &Location, state: &LocationState, facts: Facts) -> bool {
-    let (Some(round), Some(listing)) = (state.round, facts.listing) else { return true };
-    let pause = match facts {
+fn is_round_due(location: &Location, state: &LocationState, inputs: Facts) -> bool {
+    let (Some(round), Some(listing_duration)) = (state.round, inputs.listing) else { return true };
+    let delay_secs = match inputs {
         Facts { is_urgent: true, .. } | Facts { has_first_backup: true, .. } => URGENT_PAUSE_SECS,
         Facts { has_changed: true, .. } => limits::COPY_ROUND_PAUSE_SECS,
         _ => limits::COPY_ROUND_INTERVAL_SECS,
     };
     // A working copy must not become late merely because no round was due.
-    let pause = pause.min(location.settings.max_age_secs / 2);
-    let pause = pause.max(listing.as_secs() * LISTING_FACTOR).max(PAUSE_SECS_MIN);
+    let delay_secs = delay_secs.min(location.settings.max_age_secs / 2);
+    let delay_secs = delay_secs.max(listing_duration.as_secs() * LISTING_FACTOR).max(PAUSE_SECS_MIN);
     let is_requested = state.requested > state.answered;
-    is_requested || state.error.is_some() || round.began.plus_secs(pause) <= facts.now
+    is_requested || state.error.is_some() || round.began.plus_secs(delay_secs) <= inputs.now
 }
 
 /// Whether a sweep is requested or due by its interval. One that had a problem is repeated after a day, or with the

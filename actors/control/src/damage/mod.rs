@@ -98,13 +98,13 @@ impl SuspectSet {
             ObjectPrefix::Pack(_) => _ = self.packs.insert(key.name, entry),
             ObjectPrefix::Index(_) => _ = self.segments.insert(key.name, entry),
             ObjectPrefix::Snapshot(client) => {
-                let private = self.private.entry(client).or_default();
-                private.insert(key, entry);
-                // Evict the oldest. `view` flags a full list as possibly incomplete.
-                if private.len() > limits::SUSPECTS_PRIVATE_MAX
-                    && let Some(oldest) = private.iter().min_by_key(|(_, entry)| entry.epoch).map(|(key, _)| *key)
+                let commits = self.private.entry(client).or_default();
+                commits.insert(key, entry);
+                // Evict the oldest. `for_view` flags a full list as possibly incomplete.
+                if commits.len() > limits::SUSPECTS_PRIVATE_MAX
+                    && let Some(oldest) = commits.iter().min_by_key(|(_, entry)| entry.epoch).map(|(key, _)| *key)
                 {
-                    private.remove(&oldest);
+                    commits.remove(&oldest);
                 }
             }
         }
@@ -115,9 +115,9 @@ impl SuspectSet {
             ObjectPrefix::Pack(_) => self.packs.remove(&key.name),
             ObjectPrefix::Index(_) => self.segments.remove(&key.name),
             ObjectPrefix::Snapshot(client) => {
-                let private = self.private.get_mut(&client)?;
-                let removed = private.remove(key);
-                if private.is_empty() {
+                let commits = self.private.get_mut(&client)?;
+                let removed = commits.remove(key);
+                if commits.is_empty() {
                     self.private.remove(&client);
                 }
                 removed
@@ -143,10 +143,11 @@ impl SuspectSet {
         self.packs.values().chain(segments).map(|entry| entry.epoch).max().unwrap_or(0)
     }
 
-    /// The suspects to list in a client's view. `uses` says whether the client may use a published segment.
+    /// The suspects to list in a client's view. `may_use_segment` says whether the client may use a published segment.
     ///
-    /// The flag `is_segment` tells the client that the extent of its loss is unknown, so it does not just give the kind.
-    pub fn view(&self, client: &ClientId, uses: impl Fn(&ObjectName) -> bool) -> Vec<SuspectObject> {
+    /// The flag `is_segment` tells the client that the extent of its loss is unknown, so it does not just give the
+    /// kind.
+    pub fn view(&self, client: &ClientId, may_use_segment: impl Fn(&ObjectName) -> bool) -> Vec<SuspectObject> {
         let object = |entry: &SuspectEntry, is_segment| SuspectObject {
             name: entry.suspect.key.name,
             epoch: entry.epoch,
@@ -155,7 +156,7 @@ impl SuspectSet {
 
         let mut listed: Vec<SuspectObject> = self.packs.values().map(|pack| object(pack, false)).collect();
         let shared = self.segments.iter().filter(|(_, segment)| segment.own.is_none());
-        listed.extend(shared.map(|(name, segment)| object(segment, uses(name))));
+        listed.extend(shared.map(|(name, segment)| object(segment, may_use_segment(name))));
 
         // A client cannot depend on another client's unpublished segments.
         let own = self.segments.values().filter(|segment| segment.own == Some(*client));

@@ -40,8 +40,8 @@ impl Rescue {
         let mut names = Vec::new();
         for copy in records.storages().flat_map(Storage::copies) {
             let repository = copy.storage.repository;
-            let holdings = Holdings::of(&ledger.location_state(&repository, copy.slot));
-            if holdings.may_repair(ledger, &repository, client) {
+            let contents = Holdings::of(&ledger.location_state(&repository, copy.slot));
+            if contents.may_repair(ledger, &repository, client) {
                 names.push(copy.storage.name);
             }
         }

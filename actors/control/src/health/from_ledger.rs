@@ -12,16 +12,16 @@ const OWNER_ALERT_SECS: u64 = 24 * 3600;
 
 impl Case<'_> {
     /// The issue of a client whose recovery kit is not saved, unless its keys are in escrow for the domain's current
-    /// key. A missing kit is only a note during the first `KIT_SECS`.
+    /// key. A missing kit is only a note during the first `KIT_GRACE_SECS`.
     pub(super) fn without_kit(&self, records: &RecordSet, ledger: &Ledger) -> Option<HealthIssue> {
         let custody = ledger.custody(&self.enrollment.client).unwrap_or_default();
         if custody.kit_kept {
             return None;
         }
-        if let Some(own) = custody.escrow {
+        if let Some(own_escrow_key) = custody.escrow {
             // This only decides about a warning, and a check of the signature for each client would be slow.
-            let current = records.domain(&self.enrollment.domain)?.unverified_escrow()?.key;
-            return (own != current).then(|| machines::earlier_escrow_key(custody.ownership));
+            let domain_escrow_key = records.domain(&self.enrollment.domain)?.unverified_escrow()?.key;
+            return (own_escrow_key != domain_escrow_key).then(|| machines::earlier_escrow_key(custody.ownership));
         }
         let severity = if self.joined.plus_secs(KIT_SECS) < self.now { Severity::Warning } else { Severity::Info };
         Some(machines::no_kit(severity))
@@ -31,9 +31,9 @@ impl Case<'_> {
     /// was always personal is free to withdraw its consent.
     pub(super) fn left_escrow(&self, records: &RecordSet, ledger: &Ledger) -> Option<HealthIssue> {
         self.enrollment.more.get(Enrollment::WAS_COMPANY)?;
-        let current = records.domain(&self.enrollment.domain)?.unverified_escrow()?.key;
+        let domain_escrow_key = records.domain(&self.enrollment.domain)?.unverified_escrow()?.key;
         let custody = ledger.custody(&self.enrollment.client)?;
-        (custody.escrow != Some(current)).then(|| machines::left_escrow(&self.word()))
+        (custody.escrow != Some(domain_escrow_key)).then(|| machines::left_escrow(&self.word()))
     }
 
     pub(super) fn cloned(&self, ledger: &Ledger) -> Option<HealthIssue> {

@@ -55,14 +55,14 @@ impl Case<'_> {
         let (first, others) = held.split_first()?;
 
         let date = |snapshot: &Held| ledger.corrected(snapshot.at);
-        let named = |other: &&Held| format!("{} of {}", other.id.short(), date(other).utc());
+        let describe = |other: &&Held| format!("{} of {}", other.id.short(), date(other).utc());
         let hold = Hold {
             id: first.id.short(),
             at: date(first),
             reason: first.reason,
             is_damaged: first.is_damaged,
             revision: self.unstated_exclusion((records, ledger), first),
-            others: others.iter().take(limits::HOLDS_MAX).map(named).collect(),
+            others: others.iter().take(limits::HOLDS_MAX).map(describe).collect(),
         };
         Some(machines::held(&self.word(), &hold))
     }

@@ -120,51 +120,51 @@ impl Judge {
         }
         let selection = Selection::of(records, enrollment);
         let system = ledger.reported(client).and_then(|reported| reported.report.system());
-        let terms = self.terms(selection.as_ref().ok(), system.unwrap_or_default());
-        let mut case = self.case(records, ledger, enrollment, &terms, now);
-        let with_holds = &terms.jobs_with_holds;
-        let held = if with_holds.is_empty() {
+        let policy = self.terms(selection.as_ref().ok(), system.unwrap_or_default());
+        let mut machine = self.case(records, ledger, enrollment, &policy, now);
+        let jobs_with_holds = &policy.jobs_with_holds;
+        let held = if jobs_with_holds.is_empty() {
             Default::default()
         } else {
-            self.summaries.held((records, ledger), client, with_holds)
+            self.summaries.held((records, ledger), client, jobs_with_holds)
         };
-        let mut jobs = case.judge_jobs((records, ledger), &held);
-        case.is_late = jobs.is_all_late;
-        case.protection.is_behind |= jobs.is_behind;
+        let mut jobs = machine.judge_jobs((records, ledger), &held);
+        machine.is_late = jobs.is_all_late;
+        machine.protection.is_behind |= jobs.is_behind;
 
         let mut issues = std::mem::take(&mut jobs.issues);
-        issues.extend(case.damaged(records, ledger, client));
-        issues.extend(case.too_many_jobs());
-        issues.extend(case.outdated());
-        issues.extend(case.manual());
-        issues.extend(case.reported());
-        issues.extend(case.checks(ledger));
-        issues.extend(case.without_kit(records, ledger));
-        issues.extend(case.left_escrow(records, ledger));
-        issues.extend(case.cloned(ledger));
-        issues.extend(case.read_by_kit(ledger));
-        issues.extend(case.over_quota(records, ledger));
-        issues.extend(case.forgotten_by_owner(ledger));
-        if let Some(obstacle) = self.obstacle(&case, records, &selection) {
+        issues.extend(machine.damaged(records, ledger, client));
+        issues.extend(machine.too_many_jobs());
+        issues.extend(machine.outdated());
+        issues.extend(machine.manual());
+        issues.extend(machine.reported());
+        issues.extend(machine.checks(ledger));
+        issues.extend(machine.without_kit(records, ledger));
+        issues.extend(machine.left_escrow(records, ledger));
+        issues.extend(machine.cloned(ledger));
+        issues.extend(machine.read_by_kit(ledger));
+        issues.extend(machine.over_quota(records, ledger));
+        issues.extend(machine.forgotten_by_owner(ledger));
+        if let Some(blocking_issue) = self.obstacle(&machine, records, &selection) {
             // It replaces what the client has reported of the same kind.
-            issues.retain(|issue| issue.kind != obstacle.kind);
-            issues.push(obstacle);
+            issues.retain(|issue| issue.kind != blocking_issue.kind);
+            issues.push(blocking_issue);
         }
         let silence = records.silence(client, now);
         if let Some(silence) = silence {
-            issues.push(machines::silenced(&case.word(), silence.until, &silence.reason));
+            issues.push(machines::silenced(&machine.word(), silence.until, &silence.reason));
         }
         keep_worst_of_each_kind(&mut issues);
 
-        let report = case.report.map(|report| ClientReport { answers: Vec::new(), ..report.clone() }.with_runs(&[]));
+        let report = machine.report.map(|report| ClientReport { answers: Vec::new(), ..report.clone() }.with_runs(&[]));
         let mut health = Health {
             tags: selection.map_or_else(|_| enrollment.tags.clone(), |selection| selection.member.tags),
             newest: jobs.leading.newest,
             is_present: jobs.leading.is_present,
-            lacking: case.protection.incomplete,
+            lacking: machine.protection.incomplete,
             overdue_secs: jobs.overdue.map(|overdue| overdue.as_secs()),
             issues,
-            report: case.reported_at.zip(report),
+            report: machine.reported_at.zip(report),
             more: Default::default(),
         };
         if let Some(last_good) = held.last_good(ledger, health.newest) {
@@ -181,8 +181,8 @@ impl Judge {
             let newest_copied = self.summaries.newest_copied(storages_with_copies, ledger, client);
             Some(newest_copied.map(|at| ledger.corrected(at)))
         };
-        let health = health.with_silence(silence).with_running(case.running).with_newest_copied(copied);
-        Some((health.with_jobs(&jobs.named), terms))
+        let health = health.with_silence(silence).with_running(machine.running).with_newest_copied(copied);
+        Some((health.with_jobs(&jobs.named), policy))
     }
 
     /// Gathers the inputs of a client's health checks.
@@ -191,7 +191,7 @@ impl Judge {
         records: &'a RecordSet,
         ledger: &'a Ledger,
         enrollment: &'a Enrollment,
-        terms: &'a Terms,
+        policy: &'a Terms,
         now: UnixMillis,
     ) -> Case<'a> {
         let client = &enrollment.client;
@@ -207,10 +207,10 @@ impl Judge {
         Case {
             name: records.client_name(enrollment),
             enrollment,
-            terms,
+            terms: policy,
             protection: ledger.protection(client),
             report: reported.map(|reported| &reported.report),
-            reported_at: reported.map(|it| ledger.corrected(it.at)),
+            reported_at: reported.map(|stored| ledger.corrected(stored.at)),
             totals: self.summaries.totals(ledger, client),
             summaries: self.summaries.clone(),
             is_late: false,
@@ -226,13 +226,13 @@ impl Judge {
     /// The issue that prevents all backups of a client: its policy yields no storage, or that storage is blocked.
     fn obstacle(
         &self,
-        case: &Case<'_>,
+        machine: &Case<'_>,
         records: &RecordSet,
         selection: &Result<Selection<'_>, Failure>,
     ) -> Option<HealthIssue> {
         let storage = selection.as_ref().map_err(Clone::clone).and_then(|selection| selection.storage(records));
         match storage {
-            Ok(storage) => case.blocked(storage, self.observed.storages.get(&storage.repository).copied()),
+            Ok(storage) => machine.blocked(storage, self.observed.storages.get(&storage.repository).copied()),
             Err(failure) => Some(machines::unusable_policy(&failure.to_string())),
         }
     }

@@ -39,13 +39,14 @@ impl Case<'_> {
             issues.push(backups::lapsed(report.lapsed()));
         }
         // The version is the policy's, not what a client has made up.
-        let wanted = self.terms.values.upgrade_of(&self.enrollment.client).map(ToString::to_string);
-        if let Some(failed) = report.failed_upgrade().filter(|failed| Some(&failed.version) == wanted.as_ref()) {
+        let target_version = self.terms.values.upgrade_of(&self.enrollment.client).map(ToString::to_string);
+        if let Some(failed) = report.failed_upgrade().filter(|failed| Some(&failed.version) == target_version.as_ref())
+        {
             issues.push(machines::upgrade_failed(&self.word(), &failed.version, failed.cause));
         }
         // An older client also reports as not understood the settings that it may safely ignore.
-        let harmless = self.terms.central.iter().filter(|since| policy::is_older(Some(&report.agent), since));
-        if report.not_understood as usize > harmless.count() {
+        let ignorable = self.terms.central.iter().filter(|since| policy::is_older(Some(&report.agent), since));
+        if report.not_understood as usize > ignorable.count() {
             issues.push(machines::ignored_settings());
         }
         if let Some(until) = report.paused.filter(|until| *until > self.now) {

@@ -50,16 +50,16 @@ impl Sighting {
         Self { last: Read::Nothing, tried_at: now, was_answered: true, latest_lease: None, latest_seen_at: now }
     }
 
-    /// The time of the next read: `wait` after the last one, sooner if the storage did not answer, and immediately if
-    /// the commit under the lease `newest` may clear a health issue.
-    pub fn due(&self, newest: Option<LeaseId>, overdue: Option<Duration>, wait: Duration) -> Duration {
-        let may_end = newest != self.last.lease() && (self.is_unfounded() || self.is_late(overdue));
+    /// The time of the next read: `interval` after the last one, sooner if the storage did not answer, and immediately
+    /// if the commit under the lease `newest` may clear a health issue.
+    pub fn due(&self, newest: Option<LeaseId>, overdue: Option<Duration>, interval: Duration) -> Duration {
+        let may_clear_issue = newest != self.last.lease() && (self.is_unfounded() || self.is_late(overdue));
         if !self.was_answered {
-            self.tried_at + wait.min(RETRY)
-        } else if may_end {
+            self.tried_at + interval.min(RETRY)
+        } else if may_clear_issue {
             Duration::ZERO
         } else {
-            self.tried_at + wait
+            self.tried_at + interval
         }
     }
 

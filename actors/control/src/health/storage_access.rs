@@ -1,5 +1,5 @@
-//! Warns of the two things that end the access to a working storage on a fixed date: its server's TLS certificate, and a
-//! temporary credential.
+//! Warns of the two things that end the access to a working storage on a fixed date: its server's TLS certificate, and
+//! a temporary credential.
 
 use std::ops::Range;
 
@@ -37,8 +37,8 @@ impl StorageAccess<'_> {
     pub fn issues(&self, now: UnixMillis) -> Vec<(String, HealthIssue)> {
         let about =
             if self.is_primary { self.storage.to_owned() } else { format!("{}/{}", self.storage, self.location.name) };
-        let found = [self.certificate_issue(now), self.credential_issue()];
-        found.into_iter().flatten().map(|issue| (about.clone(), issue)).collect()
+        let issues = [self.certificate_issue(now), self.credential_issue()];
+        issues.into_iter().flatten().map(|issue| (about.clone(), issue)).collect()
     }
 
     fn subject(&self) -> Subject<'_> {

@@ -56,7 +56,7 @@ pub struct Totals {
 pub(crate) struct HeldSnapshots {
     /// The held snapshots, oldest first.
     pub held: Vec<Held>,
-    /// As in `Holds`.
+    /// As in `ClientHolds`.
     pub attacked: Vec<(Option<JobId>, UnixMillis, UnixMillis)>,
 }
 
@@ -72,7 +72,7 @@ pub(crate) struct Held {
     pub plain_successor: Option<UnixMillis>,
 }
 
-/// The inputs of `Holds::of_jobs` that a stamp does not cover.
+/// The inputs of `ClientHolds::of_jobs` that a stamp does not cover.
 #[derive(Debug, Clone, PartialEq)]
 struct HoldInputs {
     jobs: Vec<Option<JobId>>,
@@ -107,7 +107,9 @@ impl Summaries {
     /// A client's totals.
     pub fn totals(&self, ledger: &Ledger, client: &ClientId) -> Arc<Totals> {
         self.totals.get(ledger, client, (), || {
-            let by_owner = ledger.forgotten(client).filter(|it| it.by == ForgottenBy::Owner && it.purged.is_none());
+            let by_owner = ledger
+                .forgotten(client)
+                .filter(|forgotten| forgotten.by == ForgottenBy::Owner && forgotten.purged.is_none());
             Arc::new(Totals {
                 snapshots: ledger.snapshots_count(client) as u64,
                 bytes: ledger.bytes_of_client(client),
@@ -117,7 +119,8 @@ impl Summaries {
         })
     }
 
-    /// A client's recent days. With its `health`, the good ones are those of its leading job up to the current failures.
+    /// A client's recent days. With its `health`, the good ones are those of its leading job up to the current
+    /// failures.
     pub fn activity(&self, ledger: &Ledger, client: &ClientId, health: Option<&Health>, now: UnixMillis) -> Activity {
         let job = health.map(|health| leading_job(health).and_then(|job| job.name.id()));
         let mut activity = self.activity.get(ledger, client, (DayInputs::of(ledger, now), job), || match job {
@@ -132,7 +135,7 @@ impl Summaries {
         activity
     }
 
-    /// The result of `recurring::series`.
+    /// The result of `recurring::regular_series`.
     pub(super) fn recurring_series(
         &self,
         ledger: &Ledger,
@@ -155,7 +158,10 @@ impl Summaries {
             cluster_version: ledger.cluster_version(),
             released: records.released_holds(client),
             incomplete: ledger.incomplete_snapshots(client),
-            removed_storages: ledger.repositories_of(client).filter(|it| records.is_storage_removed(it)).collect(),
+            removed_storages: ledger
+                .repositories_of(client)
+                .filter(|repository| records.is_storage_removed(repository))
+                .collect(),
         };
         self.held.get(ledger, client, inputs, || {
             let holds = Holds::of_jobs((records, ledger), client, jobs);
@@ -188,8 +194,8 @@ impl Summaries {
         for storage in storages {
             for state in storage.copies.iter().map(|copy| &copy.state) {
                 let Some(round) = state.round else { continue };
-                let holdings = copies::Holdings::of(state);
-                let damage = Some(holdings.damage()).filter(|damage| **damage != CopyDamage::default());
+                let contents = copies::Holdings::of(state);
+                let damage = Some(contents.damage()).filter(|damage| **damage != CopyDamage::default());
                 let hash = damage.map(|damage| Hash::of(&codec::encode(damage)));
                 inputs.copies.push((storage.repository, round.began, hash));
             }
@@ -206,7 +212,7 @@ fn plain_successor(
     index: usize,
 ) -> Option<UnixMillis> {
     let series = history[index].commit.series;
-    let next = history[index + 1..].iter().find(|it| it.commit.series == series && it.commit.complete)?;
+    let next = history[index + 1..].iter().find(|later| later.commit.series == series && later.commit.complete)?;
     let encrypted = ledger.comparison(next).map_or(0, |comparison| comparison.amount(Measure::EncryptedFiles).unusual);
     (encrypted == 0).then_some(next.at)
 }
@@ -245,7 +251,9 @@ impl<I: PartialEq, R: Clone> Cache<I, R> {
     /// The cached result, or else a new one. The lock is not held while `compute` runs.
     fn get(&self, ledger: &Ledger, client: &ClientId, inputs: I, compute: impl FnOnce() -> R) -> R {
         let Some(stamp) = ledger.stamp(client) else { return compute() };
-        if let Some(entry) = self.entries().get(client).filter(|it| it.stamp == stamp && it.inputs == inputs) {
+        if let Some(entry) =
+            self.entries().get(client).filter(|cached| cached.stamp == stamp && cached.inputs == inputs)
+        {
             return entry.result.clone();
         }
         let result = compute();

@@ -18,7 +18,7 @@ use crate::{
 pub struct Terms {
     /// The machine's plain settings.
     pub values: Values,
-    /// Its jobs, in the order of `Layers::jobs`.
+    /// Its jobs, in the order of `PolicyLayers::jobs`.
     pub(super) jobs: Vec<JobTerms>,
     /// The first job beyond the limit, which the tags of a token can bring about.
     pub(super) surplus_job: Option<JobName>,
@@ -41,7 +41,7 @@ impl Terms {
         let values = layers.resolve().values();
         let fields = layers.layers.iter().flat_map(|(_, layer)| layer.settings.keys());
         let is_snapshot_optional = values.fs_snapshot != FsSnapshot::Required;
-        let central = fields.filter_map(|name| match name.as_str() {
+        let ignorable_since = fields.filter_map(|name| match name.as_str() {
             retention::HOLDS_FIELD => Some(semver::Version::new(0, 3, 0)),
             // An older client serves no local user, and its backups are the same.
             "local_users" => Some(semver::Version::new(0, 4, 0)),
@@ -54,7 +54,7 @@ impl Terms {
             surplus_job: layers.named_jobs().into_iter().nth(limits::JOBS_MAX).map(|job| job.name),
             jobs_with_holds: JobRules::of(layers).with_holds(),
             check_overdue: values.check_overdue_after(),
-            central: central.collect(),
+            central: ignorable_since.collect(),
             values,
         }
     }

@@ -43,8 +43,8 @@ pub struct Deferred(BTreeMap<Piece, Duration>);
 
 impl Deferred {
     /// The scheduling state of a piece at `now`.
-    pub fn turn(&self, piece: Piece, now: Duration) -> Turn {
-        match self.0.get(&piece) {
+    pub fn turn(&self, item: Piece, now: Duration) -> Turn {
+        match self.0.get(&item) {
             None => Turn::Now,
             Some(until) if *until > now => Turn::Later,
             Some(until) => Turn::Last(*until),
@@ -52,13 +52,13 @@ impl Deferred {
     }
 
     /// Defers a piece whose attempt failed after `took`.
-    pub fn failed(&mut self, piece: Piece, took: Duration, now: Duration) {
-        self.0.insert(piece, now + took.saturating_mul(BACKOFF_FACTOR).min(PAUSE_MAX));
+    pub fn failed(&mut self, item: Piece, took: Duration, now: Duration) {
+        self.0.insert(item, now + took.saturating_mul(BACKOFF_FACTOR).min(PAUSE_MAX));
     }
 
     /// Defers a piece for the lifetime of this publisher.
-    pub fn never(&mut self, piece: Piece) {
-        self.0.insert(piece, Duration::MAX);
+    pub fn never(&mut self, item: Piece) {
+        self.0.insert(item, Duration::MAX);
     }
 
     /// Drops the entries whose backoff ended long ago.

@@ -133,9 +133,9 @@ impl Ledger {
         }
     }
 
-    /// Whether one of the last `RECENT` entries is about the record with this hash.
-    fn is_recent(&self, wanted: &Hash) -> bool {
+    /// Whether one of the last `DUPLICATE_SEARCH_ENTRIES` entries is about the record with this hash.
+    fn is_recent(&self, record_hash: &Hash) -> bool {
         let mut recent = self.audit.entries.iter().rev().take(RECENT);
-        recent.any(|entry| matches!(&entry.act, Act::Signed { hash, .. } if hash == wanted))
+        recent.any(|entry| matches!(&entry.act, Act::Signed { hash, .. } if hash == record_hash))
     }
 }

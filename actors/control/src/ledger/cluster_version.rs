@@ -53,13 +53,13 @@ impl Ledger {
     }
 
     /// Raises the cluster version by one, if every orchestrator supports the new version.
-    pub(super) fn raise_version(&mut self, level: u8, statements: &[Signed]) -> Result<u8, Failure> {
-        if level == self.cluster_version() {
-            return Ok(level);
+    pub(super) fn raise_version(&mut self, version: u8, statements: &[Signed]) -> Result<u8, Failure> {
+        if version == self.cluster_version() {
+            return Ok(version);
         }
-        if Some(level) != self.cluster_version().checked_add(1) {
+        if Some(version) != self.cluster_version().checked_add(1) {
             return Err(Failure::invalid(format!(
-                "the cluster version is {} and can only rise one step at a time, so it cannot become {level}",
+                "the cluster version is {} and can only rise one step at a time, so it cannot become {version}",
                 self.cluster_version()
             )));
         }
@@ -67,7 +67,7 @@ impl Ledger {
         let mut supporters: BTreeSet<PublicKey> = BTreeSet::new();
         for signed in statements {
             let statement = Statement::open(signed, &self.cluster).map_err(refused)?;
-            if statement.levels.speaks(level) {
+            if statement.levels.speaks(version) {
                 supporters.insert(signed.author);
             }
         }
@@ -76,7 +76,7 @@ impl Ledger {
         for orchestrator in roster {
             if !supporters.contains(&orchestrator.key) {
                 return Err(Failure::invalid(format!(
-                    "{} has not reported that it supports cluster version {level}: upgrade it first",
+                    "{} has not reported that it supports cluster version {version}: upgrade it first",
                     orchestrator.name
                 )));
             }
@@ -85,17 +85,17 @@ impl Ledger {
             return Err(Failure::invalid("no keyset is in force yet, so the supported cluster versions are unknown"));
         }
 
-        self.later.level = level;
+        self.later.level = version;
         self.later.changed = self.applied;
-        self.record_act(Act::ClusterVersion(level));
-        Ok(level)
+        self.record_act(Act::ClusterVersion(version));
+        Ok(version)
     }
 
     pub(super) fn note_backup(&mut self, backup: &LedgerBackup) {
         self.later.backup = Some(*backup);
     }
 
-    /// Updates `changed`, unless the entry contains only bookkeeping commands.
+    /// Updates `last_changed_index`, unless the entry contains only bookkeeping commands.
     pub(super) fn note_changed(&mut self, index: u64, entry: &Entry) {
         let is_bookkeeping = |command: &Command| {
             matches!(

@@ -107,7 +107,7 @@ pub struct Ledger {
     import: Option<Import>,
     audit: Audit,
     later: Later,
-    /// An index from the TLS keys that successions introduced to their clients, derived from `tenures`.
+    /// An index from the TLS keys that successions introduced to their clients, derived from `key_history`.
     later_keys: BTreeMap<PublicKey, ClientId>,
     /// An index from share keys to the sharing clients, derived from `shares`.
     guests: BTreeMap<PublicKey, ClientId>,
@@ -267,12 +267,12 @@ impl Ledger {
 
     /// The number of clients that have redeemed a token.
     pub fn redeemed(&self, token: &TokenId) -> u32 {
-        self.tokens.get(token).map_or(0, |used| used.redeemed)
+        self.tokens.get(token).map_or(0, |token_use| token_use.redeemed)
     }
 
     /// Whether a client redeemed a token. The lookup is by client, because a token may have 100,000 uses.
     pub fn has_redeemed(&self, client: &ClientId, token: &TokenId) -> bool {
-        self.tokens.contains_key(token) && self.enrollment(client).is_some_and(|found| found.token == *token)
+        self.tokens.contains_key(token) && self.enrollment(client).is_some_and(|enrollment| enrollment.token == *token)
     }
 
     /// Whether a client has acknowledged that it opened its token's welcome.
@@ -283,12 +283,12 @@ impl Ledger {
     /// The number of clients that have decrypted a token's welcome. Once it equals the token's uses, the enrollment
     /// secret is no longer needed.
     pub fn welcomed(&self, token: &TokenId) -> u32 {
-        self.tokens.get(token).map_or(0, |used| used.welcomed)
+        self.tokens.get(token).map_or(0, |token_use| token_use.welcomed)
     }
 
     /// The tokens that more keys have tried to redeem than they have uses. Such a token may have been stolen.
     pub fn refused_redemptions(&self) -> impl Iterator<Item = (&TokenId, &Refusals)> {
-        self.tokens.iter().filter_map(|(token, used)| used.refused.as_ref().map(|refusals| (token, refusals)))
+        self.tokens.iter().filter_map(|(token, token_use)| token_use.refused.as_ref().map(|refusals| (token, refusals)))
     }
 
     /// The client's open lease in a repository.
@@ -358,8 +358,9 @@ impl Ledger {
 
     /// Returns an enrolled client for modification.
     fn enrolled_mut(&mut self, client: &ClientId) -> Result<&mut Client, Failure> {
-        let holder = self.clients.get_mut(client).map(Arc::make_mut);
-        holder.ok_or_else(|| Failure::denied(format!("client {} is not enrolled: enroll it first", client.short())))
+        let client_state = self.clients.get_mut(client).map(Arc::make_mut);
+        client_state
+            .ok_or_else(|| Failure::denied(format!("client {} is not enrolled: enroll it first", client.short())))
     }
 
     /// A client's leases and snapshots in one repository.

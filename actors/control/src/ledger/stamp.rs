@@ -28,7 +28,7 @@ impl Ledger {
         self.clients.get(client).map(|client| ClientStamp(Arc::downgrade(client)))
     }
 
-    /// A value that stays equal for as long as `corrected` gives the same results.
+    /// A value that stays equal for as long as `corrected_time` gives the same results.
     pub fn correction_stamp(&self) -> Option<u64> {
         // Timestamps are corrected only while the cluster time is ahead, and then any entry may add a clock reading.
         if self.time.is_ahead() { self.applied } else { None }

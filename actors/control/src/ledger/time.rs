@@ -63,16 +63,16 @@ impl Time {
     }
 
     /// Advances to a proposer's clock, which is `None` if no majority agrees with it. A clock that is behind never sets
-    /// the cluster time back. If it is far behind, its readings are recorded at intervals for `corrected`.
+    /// the cluster time back. If it is far behind, its readings are recorded at intervals for `corrected_time`.
     pub fn follow(&mut self, clock: Option<UnixMillis>) {
         let Some(clock) = clock else { return };
         self.clock = clock;
         if clock >= self.cluster_time {
-            let leap = Leap { from: self.cluster_time, to: clock };
+            let jump = Leap { from: self.cluster_time, to: clock };
             self.cluster_time = clock;
             self.readings.clear();
-            if leap.to.since(leap.from) > limits::TIME_AHEAD_MS_MAX {
-                self.record_leap(leap);
+            if jump.to.since(jump.from) > limits::TIME_AHEAD_MS_MAX {
+                self.record_leap(jump);
             }
             return;
         }
@@ -88,10 +88,10 @@ impl Time {
     }
 
     /// Records a forward jump, and drops the earlier ones that are not longer.
-    fn record_leap(&mut self, leap: Leap) {
-        let len = |leap: &Leap| leap.to.since(leap.from);
-        self.leaps.retain(|known| len(known) > len(&leap));
-        self.leaps.push(leap);
+    fn record_leap(&mut self, jump: Leap) {
+        let len = |jump: &Leap| jump.to.since(jump.from);
+        self.leaps.retain(|earlier| len(earlier) > len(&jump));
+        self.leaps.push(jump);
         if self.leaps.len() > limits::TIME_LEAPS_MAX {
             self.leaps.remove(0);
         }
@@ -122,10 +122,10 @@ impl Time {
     /// Corrects a timestamp from before the first reading, which may come from a correct clock or the wrong one. The
     /// wrong clock is recognized by a jump at least as long as its lead.
     fn corrected_before(&self, first: &Reading, date: UnixMillis) -> UnixMillis {
-        let ahead = first.cluster_time.since(first.clock);
-        let is_wrong = |leap: &&Leap| leap.to.since(leap.from) + limits::CLOCKS_APART_MS_MAX >= ahead;
+        let lead_ms = first.cluster_time.since(first.clock);
+        let is_wrong = |jump: &&Leap| jump.to.since(jump.from) + limits::CLOCKS_APART_MS_MAX >= lead_ms;
         match self.leaps.iter().rev().find(is_wrong) {
-            Some(leap) if date > leap.from => UnixMillis(date.0.saturating_sub(ahead)).max(leap.from),
+            Some(jump) if date > jump.from => UnixMillis(date.0.saturating_sub(lead_ms)).max(jump.from),
             Some(_) => date,
             None => date.min(first.clock),
         }
@@ -197,8 +197,8 @@ impl Ledger {
 
     /// The corrected expiry time of a lease.
     pub(super) fn expires(&self, lease: &OpenLease) -> UnixMillis {
-        let lasts = lease.expires.since(lease.granted);
-        UnixMillis(self.time.corrected(lease.granted).0.saturating_add(lasts))
+        let duration_ms = lease.expires.since(lease.granted);
+        UnixMillis(self.time.corrected(lease.granted).0.saturating_add(duration_ms))
     }
 
     /// Counts the enrollments, snapshots and leases with wrong timestamps. Returns `None` unless cluster time is ahead
@@ -248,8 +248,8 @@ impl Ledger {
         for refusals in self.tokens.values_mut().filter_map(|token| token.refused.as_mut()) {
             refusals.last_at = time.corrected(refusals.last_at);
         }
-        for reuse in self.reuse.values_mut() {
-            reuse.pruning.correct(|date| time.corrected(date));
+        for dedup in self.reuse.values_mut() {
+            dedup.pruning.correct(|date| time.corrected(date));
         }
         for state in self.locations.values_mut() {
             super::storage::locations::correct(state, |date| time.corrected(date));
@@ -281,7 +281,7 @@ impl Client {
 }
 
 impl Chain {
-    /// The timestamps that `correct` can change.
+    /// The timestamps that `correct_dates` can change.
     fn dates(&self) -> impl Iterator<Item = UnixMillis> {
         let snapshots = self.snapshots.values().map(|snapshot| snapshot.at);
         let forgotten = self.dispositions.values().filter_map(Disposition::forgotten).map(|forgotten| forgotten.at);
@@ -309,9 +309,9 @@ impl Chain {
         }
         if let Some(lease) = &mut self.lease {
             let granted = time.corrected(lease.granted);
-            let lasts = lease.expires.since(lease.granted);
+            let duration_ms = lease.expires.since(lease.granted);
             lease.granted = granted;
-            lease.expires = UnixMillis(granted.0.saturating_add(lasts));
+            lease.expires = UnixMillis(granted.0.saturating_add(duration_ms));
         }
     }
 }

@@ -109,15 +109,16 @@ pub fn apply_preset(preset: &Layer, layer: &mut Layer) {
 
 /// Merges one section of a preset into the same section of a layer.
 fn merge_preset(preset: &BTreeMap<String, Setting>, settings: &mut BTreeMap<String, Setting>) {
-    for (name, new) in preset {
-        let own = settings.entry(name.clone()).or_insert_with(|| new.clone());
-        own.fixed |= new.fixed;
-        let Value::List { replace: preset_replaces, remove: preset_removes, add: preset_adds } = &new.value else {
-            own.value.clone_from(&new.value);
+    for (name, preset_setting) in preset {
+        let setting = settings.entry(name.clone()).or_insert_with(|| preset_setting.clone());
+        setting.fixed |= preset_setting.fixed;
+        let Value::List { replace: preset_replaces, remove: preset_removes, add: preset_adds } = &preset_setting.value
+        else {
+            setting.value.clone_from(&preset_setting.value);
             continue;
         };
-        let Value::List { replace, remove, add } = &mut own.value else {
-            own.value.clone_from(&new.value);
+        let Value::List { replace, remove, add } = &mut setting.value else {
+            setting.value.clone_from(&preset_setting.value);
             continue;
         };
 

@@ -3,7 +3,8 @@
 //! Invariant: each default starts at the root directory and names a place that a program owns, so that it cannot match
 //! a user's folder with a similar name.
 //!
-//! Policies refer to defaults by their text. So a released pattern keeps its text, or has an entry in `REPLACED`.
+//! Policies refer to defaults by their text. So a released pattern keeps its text, or has an entry in
+//! `REPLACED_PATTERNS`.
 
 use std::borrow::Cow;
 
@@ -187,7 +188,7 @@ fn replacements(pattern: &str) -> Option<&'static [&'static str]> {
 }
 
 /// Updates the patterns that a setting adds. If they contain a whole list of `RELEASED_LISTS`, its outdated patterns
-/// are replaced as `REPLACED` says. Any other pattern stays as it was written.
+/// are replaced as `REPLACED_PATTERNS` says. Any other pattern stays as it was written.
 pub(super) fn correct_copies(added: &[String]) -> Cow<'_, [String]> {
     let is_copied = |list: &&[&str]| list.iter().all(|pattern| added.iter().any(|own| own == pattern));
     let copied: Vec<&str> = RELEASED_LISTS.into_iter().filter(is_copied).flatten().copied().collect();
@@ -200,7 +201,7 @@ pub(super) fn correct_copies(added: &[String]) -> Cow<'_, [String]> {
         let own = [pattern];
         let replaced = if copied.contains(&pattern) { replacements(pattern) } else { None };
         for pattern in replaced.unwrap_or(&own) {
-            if !corrected.iter().any(|known| known == pattern) {
+            if !corrected.iter().any(|earlier| earlier == pattern) {
                 corrected.push((*pattern).into());
             }
         }

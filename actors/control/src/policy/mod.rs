@@ -96,8 +96,8 @@ impl Member {
     }
 
     /// Whether the selector matches this client.
-    pub fn is_selected(&self, by: &Selector) -> bool {
-        match by {
+    pub fn is_selected(&self, selector: &Selector) -> bool {
+        match selector {
             Selector::Cluster => true,
             Selector::Domain(domain) => *domain == self.domain,
             Selector::Tag(tag) => self.tags.contains(tag),
@@ -191,7 +191,7 @@ impl Layers {
     /// Those of these policies that apply to every machine of a selector, whichever tags it has.
     pub fn shared_by(policies: &Policies, selector: &Selector) -> Self {
         let selectors = BTreeSet::from([&Selector::Cluster, selector]);
-        let layers = selectors.into_iter().filter_map(|it| Some((it.clone(), policies.get(it)?.clone())));
+        let layers = selectors.into_iter().filter_map(|shared| Some((shared.clone(), policies.get(shared)?.clone())));
         Self { layers: layers.collect(), ..Self::default() }
     }
 
@@ -207,17 +207,18 @@ pub fn reported_system(client: &ClientStatus) -> Option<System> {
 }
 
 impl RecordSet {
-    /// The storage that a policy names, or else the domain's. Of several with one name it is the one with the lowest id,
-    /// as for clients of 0.1.0: refusing would stop backups that work. `cluster status` warns of the shared name.
-    fn storage_for(&self, named: Option<&str>, domain: &DomainId) -> Result<&Storage, Failure> {
-        let lowest = self.storage_candidates(named, domain)?.into_iter().min_by_key(|storage| storage.repository);
+    /// The storage that a policy names, or else the domain's. Of several with one name it is the one with the lowest
+    /// id, as for clients of 0.1.0: refusing would stop backups that work. `cluster status` warns of the shared name.
+    fn storage_for(&self, name_in_policy: Option<&str>, domain: &DomainId) -> Result<&Storage, Failure> {
+        let lowest =
+            self.storage_candidates(name_in_policy, domain)?.into_iter().min_by_key(|storage| storage.repository);
         lowest.ok_or_else(|| Failure::internal("the policy of this client names no storage"))
     }
 
     /// All storages that match the name in a policy, or else the domain's storage. Fails if there is none.
-    fn storage_candidates(&self, named: Option<&str>, domain: &DomainId) -> Result<Vec<&Storage>, Failure> {
-        match named {
-            Some(name) => Some(self.storages_called(name)).filter(|found| !found.is_empty()).ok_or_else(|| {
+    fn storage_candidates(&self, name_in_policy: Option<&str>, domain: &DomainId) -> Result<Vec<&Storage>, Failure> {
+        match name_in_policy {
+            Some(name) => Some(self.storages_called(name)).filter(|storages| !storages.is_empty()).ok_or_else(|| {
                 Failure::retry(format!(
                     "the policy of this client names the storage {name:?}, but no storage of that name is known"
                 ))

@@ -95,12 +95,12 @@ impl Layers {
         let mut resolved = self.resolve();
         let path: PathBuf = path.components().collect();
         let ancestors: Vec<&str> = path.ancestors().filter_map(Path::to_str).collect();
-        for above in ancestors.into_iter().rev() {
+        for ancestor in ancestors.into_iter().rev() {
             for (selector, layer) in &self.layers {
                 let sections: Vec<_> = if self.system.ignores_case() {
-                    layer.paths.iter().filter(|(name, _)| systems::is_same_ignoring_case(name, above)).collect()
+                    layer.paths.iter().filter(|(name, _)| systems::is_same_ignoring_case(name, ancestor)).collect()
                 } else {
-                    layer.paths.get_key_value(above).into_iter().collect()
+                    layer.paths.get_key_value(ancestor).into_iter().collect()
                 };
                 for (name, settings) in sections {
                     resolved.merge_all(settings, &Origin::Policy(selector.clone(), Some(name.clone())));
@@ -206,13 +206,15 @@ impl Resolved {
 
     /// The number of settings that this release does not understand.
     pub fn not_understood(&self) -> usize {
-        self.unheeded.iter().filter(|unheeded| unheeded.fixed_by.is_none()).count()
+        self.unheeded.iter().filter(|setting| setting.fixed_by.is_none()).count()
     }
 
     /// Whether the default sources apply although the policy names some, because those are for another system.
     pub fn falls_back_to_default_sources(&self) -> bool {
         let sources = self.items("sources");
-        !self.foreign_sources.is_empty() && !sources.is_empty() && sources.iter().all(|it| it.origin == Origin::Default)
+        !self.foreign_sources.is_empty()
+            && !sources.is_empty()
+            && sources.iter().all(|source| source.origin == Origin::Default)
     }
 
     /// Merges one section of a layer. The settings of named jobs are not applied here, but only validated, so that the
@@ -229,13 +231,13 @@ impl Resolved {
 
     /// Applies a setting from a more specific layer.
     pub(super) fn merge(&mut self, name: &str, setting: &Setting, origin: &Origin) {
-        let unheeded = |fixed_by: Option<Origin>| Unheeded { field: name.into(), origin: origin.clone(), fixed_by };
+        let unapplied = |fixed_by: Option<Origin>| Unheeded { field: name.into(), origin: origin.clone(), fixed_by };
         let Ok(field) = check(name, setting, origin) else {
-            self.unheeded.push(unheeded(None));
+            self.unheeded.push(unapplied(None));
             return;
         };
         if let Some(fixed_by) = self.closed.get(field.name) {
-            self.unheeded.push(unheeded(Some(fixed_by.clone())));
+            self.unheeded.push(unapplied(Some(fixed_by.clone())));
             return;
         }
 
@@ -255,7 +257,7 @@ impl Resolved {
         let ignores_case = self.system.ignores_case() && (name == "sources" || Field::has_patterns(name));
         let items = self.items.entry(field.name).or_default();
         if let Some(fixed_by) = edit.apply(items, ignores_case, new_item) {
-            self.unheeded.push(unheeded(Some(fixed_by)));
+            self.unheeded.push(unapplied(Some(fixed_by)));
         }
         // The last match wins in these lists, so fixed items go last to prevent overrides.
         if name == "bandwidth" || Field::has_patterns(name) {

@@ -36,7 +36,8 @@ pub(super) fn is_windows(text: &str) -> bool {
 /// Divides the sources of one setting into those for this system and those for others. If any is a directory of Linux,
 /// a Mac takes only the directories of macOS.
 pub(super) fn divide_sources(sources: &[String], system: System) -> (Vec<String>, Vec<String>) {
-    let is_below = |text: &str, directories: &[&str]| directories.iter().any(|it| Path::new(text).starts_with(it));
+    let is_below =
+        |text: &str, directories: &[&str]| directories.iter().any(|directory| Path::new(text).starts_with(directory));
     // With `/etc` and `/home`, a Mac would report good backups that hold none of its users' files.
     let is_for_linux = sources.iter().any(|text| is_below(text, LINUX_DIRECTORIES));
     sources.iter().cloned().partition(|text| match system {

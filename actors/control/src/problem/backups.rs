@@ -97,7 +97,13 @@ pub enum Since {
     Never,
 }
 
-pub fn late(client: &str, since: Since, overdue: Duration, has_later_imports: bool, delay: Delay) -> HealthIssue {
+pub fn late(
+    client: &str,
+    since: Since,
+    overdue: Duration,
+    has_later_imports: bool,
+    lateness_cause: Delay,
+) -> HealthIssue {
     let limit = duration_text(overdue);
     let mut problem = match since {
         Since::Backup(at) => Problem::new("Backups are late.")
@@ -110,7 +116,7 @@ pub fn late(client: &str, since: Since, overdue: Duration, has_later_imports: bo
     if has_later_imports {
         problem = problem.cause("Later snapshots were imported, and do not count.");
     }
-    delay.add_to(problem, client).issue(IssueKind::Late)
+    lateness_cause.add_to(problem, client).issue(IssueKind::Late)
 }
 
 /// Begins the problem that no backup has followed the policy `since` that time. It is critical if `is_certain`, which
@@ -126,10 +132,11 @@ fn off_policy(since: UnixMillis, is_certain: bool) -> (Problem, Severity) {
     (problem, severity)
 }
 
-/// The issue of a machine with an agent that only manual backups keep from being late. `delay` is the likely reason.
-pub fn unscheduled(client: &str, since: UnixMillis, delay: Delay) -> HealthIssue {
+/// The issue of a machine with an agent that only manual backups keep from being late. `lateness_cause` is the likely
+/// reason.
+pub fn unscheduled(client: &str, since: UnixMillis, lateness_cause: Delay) -> HealthIssue {
     let (problem, severity) = off_policy(since, true);
-    delay.add_to(problem, client).issue_as(IssueKind::Unscheduled, severity)
+    lateness_cause.add_to(problem, client).issue_as(IssueKind::Unscheduled, severity)
 }
 
 /// The issue of a machine whose recent backups were all made by hand, for no known reason. `derived_limit` is the age

@@ -82,12 +82,12 @@ pub fn unreachable(storage: &str, outage: Outage, error: &str, is_built_in: bool
 
 /// Rewords the issue of an `unreachable` storage, once the server's own machine has found its directory missing.
 pub fn not_mounted(unreachable: &HealthIssue, directory: &str) -> HealthIssue {
-    let found = Problem::from(unreachable);
+    let original = Problem::from(unreachable);
     Problem::new("The backup disk is not mounted.")
         .cause(format!("Backups wait until {directory} is back."))
-        .explain(if found.explanation.is_empty() { found.cause } else { found.explanation })
+        .explain(if original.explanation.is_empty() { original.cause } else { original.explanation })
         .step("Mount the disk.")
-        .otherwise(found.alternatives)
+        .otherwise(original.alternatives)
         .issue(IssueKind::StorageUnreachable)
 }
 
@@ -164,8 +164,8 @@ pub fn damaged_objects(objects: &str, is_one: bool, storage: &str, rescue: &Resc
         .issue(IssueKind::ObjectsDamaged)
 }
 
-/// `is_read_since` says whether a pass over all objects has ended since the last repair. A round does not read objects, so
-/// it misses those that are damaged and have kept their length.
+/// `is_read_since` says whether a pass over all objects has ended since the last repair. A round does not read objects,
+/// so it misses those that are damaged and have kept their length.
 pub fn repaired(location: &str, count: u64, at: UnixMillis, is_read_since: bool) -> HealthIssue {
     const CHECK: &str = "Check that disk or bucket, because it may be failing.";
     const END: &str = "This warning ends after a week without repairs.";

@@ -7,8 +7,8 @@
 
 use protocol::{format::pack, ids::ChunkId};
 
-/// Bits of `Row::state`: a snapshot that is not forgotten needs the chunk; several clients do; it is a tree node. The
-/// remaining bits hold the number of the last client that needed it, plus one.
+/// Bits of `ChunkCopy::need_bits`: a snapshot that is not forgotten needs the chunk; several clients do; it is a tree
+/// node. The remaining bits hold the number of the last client that needed it, plus one.
 const KEPT: u32 = 1 << 31;
 const SHARED: u32 = 1 << 30;
 const NODE: u32 = 1 << 29;
@@ -68,7 +68,7 @@ pub struct Row {
     pub offset: u32,
     /// Its length.
     pub len: u32,
-    /// The needs that `Chunks::mark` has recorded.
+    /// The needs that `ChunkTable::mark` has recorded.
     pub state: u32,
 }
 
@@ -153,25 +153,25 @@ impl Chunks {
         start..start + self.rows[start..].iter().take_while(|row| row.prefix == prefix).count()
     }
 
-    /// Records that a chunk is needed, and counts it once in the bytes of each client that keeps it. Returns its length,
-    /// or None if no pack has it.
+    /// Records that a chunk is needed, and counts it once in the bytes of each client that keeps it. Returns its
+    /// length, or None if no pack has it.
     pub fn mark(&mut self, prefix: u64, need: Need, client_bytes: &mut Vec<u64>) -> Option<u64> {
         let range = self.range(prefix);
         let copies = &mut self.rows[range];
-        let was = copies.first()?.state;
+        let old_state = copies.first()?.state;
         let len = len_of(copies);
         let client = need.client + 1;
-        let mut state = was | if need.is_node { NODE } else { 0 };
+        let mut state = old_state | if need.is_node { NODE } else { 0 };
         // Clients are marked one after the other, so another client in the row means that this one has not counted
         // the chunk yet. If that client keeps the chunk too, it is shared.
-        let was_kept = was & KEPT != 0;
-        let is_counted_for_client = was_kept && was & CLIENT == client;
+        let was_kept = old_state & KEPT != 0;
+        let is_counted_for_client = was_kept && old_state & CLIENT == client;
         if need.is_kept && !is_counted_for_client {
             let shared = if was_kept { SHARED } else { 0 };
             state = (state & !CLIENT) | client | KEPT | shared;
             client_bytes.resize(client_bytes.len().max(client as usize), 0);
             client_bytes[need.client as usize] += len;
-        } else if was & CLIENT == 0 {
+        } else if old_state & CLIENT == 0 {
             state |= client;
         }
         for row in copies.iter_mut() {

@@ -2,8 +2,9 @@
 //!
 //! A *round* is a pass that brings a copy up to date. A chain's *floor* is the highest lease among its dropped records.
 //!
-//! Invariant: a record stays for as long as a copy may hold its snapshot without knowing of the purge, or keeps its data
-//! on purpose. A rebuild from such a copy lists the snapshot again, and a restore from it finds the snapshot by its record.
+//! Invariant: a record stays for as long as a copy may hold its snapshot without knowing of the purge, or keeps its
+//! data on purpose. A rebuild from such a copy lists the snapshot again, and a restore from it finds the snapshot by
+//! its record.
 
 use protocol::{
     ids::{ClientId, RepositoryId},
@@ -47,17 +48,17 @@ pub fn drops(
     ledger: &Ledger,
     client: &ClientId,
     repository: &RepositoryId,
-    times: DropTimes,
+    cutoffs: DropTimes,
 ) -> Vec<PruneStep> {
-    let droppable = ledger.droppable(client, repository, times);
+    let droppable = ledger.droppable(client, repository, cutoffs);
     if droppable.is_empty() {
         return Vec::new();
     }
     let mut steps = Vec::new();
     for Unneeded { snapshots, summary } in unneeded((records, ledger), (client, repository), &droppable) {
         let snapshots: Vec<u64> = snapshots.into_iter().collect();
-        for some in snapshots.chunks(limits::MARKS_AT_ONCE) {
-            steps.push(PruneStep::Drop { client: *client, snapshots: some.to_vec(), summary: summary.clone() });
+        for batch in snapshots.chunks(limits::MARKS_AT_ONCE) {
+            steps.push(PruneStep::Drop { client: *client, snapshots: batch.to_vec(), summary: summary.clone() });
         }
     }
     steps

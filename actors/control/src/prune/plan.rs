@@ -29,8 +29,8 @@ impl Repacking {
 
 /// The value of `PruneOptions::max_unused` for the limit that an admin has given, if any.
 ///
-/// The released options cannot say whether a limit was given, so the default value means that none was. An admin who asks
-/// for that very value gets one percent less, which every version understands and which keeps the limit.
+/// The released options cannot say whether a limit was given, so the default value means that none was. An admin who
+/// asks for that very value gets one percent less, which every version understands and which keeps the limit.
 pub fn max_unused_option(given: Option<u8>) -> u8 {
     let default = PruneOptions::default().max_unused;
     given.map_or(default, |percent| if percent == default { percent - 1 } else { percent })
@@ -52,7 +52,8 @@ pub struct Plan {
     pub more: bool,
     /// The figures that follow from the packs alone.
     pub usage: Usage,
-    /// For each client up to the last that keeps anything, the bytes that only it needs, and those that others need too.
+    /// For each client up to the last that keeps anything, the bytes that only it needs, and those that others need
+    /// too.
     pub own_and_shared: Vec<(u64, u64)>,
 }
 
@@ -126,7 +127,7 @@ pub struct Tallies {
 }
 
 impl Tallies {
-    /// Sums without any chunk. `client_bytes` comes from `Chunks::mark`.
+    /// Sums without any chunk. `client_bytes` comes from `ChunkTable::mark`.
     pub fn new(packs: &[Pack], client_bytes: &[u64]) -> Self {
         let own_and_shared = client_bytes.iter().map(|bytes| (0, *bytes)).collect();
         Self { tallies: vec![Tally::default(); packs.len()], plan: Plan { own_and_shared, ..Plan::default() } }

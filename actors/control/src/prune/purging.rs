@@ -1,7 +1,7 @@
 //! The limits that a storage's locations put on purging, beyond those of the ledger.
 //!
-//! A takeover is a rebuild of the cluster or the promotion of a copy. The primary may then lack the listed snapshots, and
-//! have only those that were given up in their favour.
+//! A takeover is a rebuild of the cluster or the promotion of a copy. The primary may then lack the listed snapshots,
+//! and have only those that were given up in their favour.
 //!
 //! Invariant: no prune takes a copy's last version of a rewritten snapshot (I27), or a machine's only restorable
 //! snapshots after a takeover (I28).
@@ -45,9 +45,9 @@ impl DuePurges {
         let history: Vec<&SnapshotRecord> = ledger.history_in(client, repository).collect();
         let copies = records.storage(repository).map(Storage::copies).unwrap_or_default();
         for copy in copies.iter().filter(|copy| !copy.settings.has_waiver(now)) {
-            let holdings = Holdings::of(&ledger.location_state(repository, copy.slot));
+            let contents = Holdings::of(&ledger.location_state(repository, copy.slot));
             let is_listed = |snapshot: &SnapshotRecord| !ledger.is_forgotten(snapshot);
-            let is_stored = |snapshot: &SnapshotRecord| holdings.restorable_in(ledger, snapshot).is_possible();
+            let is_stored = |snapshot: &SnapshotRecord| contents.restorable_in(ledger, snapshot).is_possible();
             for Fallback { original, .. } in fallbacks(&history, &is_listed, &is_stored) {
                 if due.snapshots.remove(&original.commit.sequence) {
                     due.awaiting_copy.insert(original.commit.sequence, copy.storage.name.clone());
@@ -100,7 +100,7 @@ impl InheritedSnapshots {
 
         let damaged = ledger.incomplete_snapshots(client);
         let due = ledger.purgeable(client, repository, now);
-        let mut found = Self { listed: Vec::new(), given_up: Vec::new() };
+        let mut inherited = Self { listed: Vec::new(), given_up: Vec::new() };
         let mut was_any_listed = false;
         for snapshot in ledger.history_in(client, repository).filter(|snapshot| snapshot.commit.complete) {
             let disposition = ledger.disposition_of(snapshot);
@@ -108,7 +108,7 @@ impl InheritedSnapshots {
                 Some(forgotten) if is_inherited(snapshot, forgotten) => {
                     was_any_listed |= forgotten.by == ForgottenBy::Rebuild;
                     if forgotten.purged.is_some() || due.contains(&snapshot.commit.sequence) {
-                        found.given_up.push((snapshot.clone(), forgotten.by));
+                        inherited.given_up.push((snapshot.clone(), forgotten.by));
                     }
                 }
                 None if !damaged.contains(&snapshot.id) => {
@@ -118,13 +118,13 @@ impl InheritedSnapshots {
                         return None;
                     }
                     was_any_listed = true;
-                    found.listed.push(snapshot.clone());
+                    inherited.listed.push(snapshot.clone());
                 }
                 _ => was_any_listed = true,
             }
         }
         // If none was listed at the takeover, an admin had forgotten them all.
-        let is_at_risk = was_any_listed && !found.given_up.is_empty();
-        (is_at_risk && !ledger.is_given_up_since(client, promoted_at)).then_some(found)
+        let is_at_risk = was_any_listed && !inherited.given_up.is_empty();
+        (is_at_risk && !ledger.is_given_up_since(client, promoted_at)).then_some(inherited)
     }
 }

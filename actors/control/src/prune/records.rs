@@ -124,8 +124,10 @@ impl RecordMerge {
         if self.records.len() < MERGED_RECORDS_MIN {
             return None;
         }
-        let purged: BTreeSet<SnapshotId> = self.records.iter().flat_map(|it| it.purged.iter().copied()).collect();
-        let included: BTreeSet<Sha256> = self.records.iter().flat_map(|it| it.included.iter().copied()).collect();
+        let purged: BTreeSet<SnapshotId> =
+            self.records.iter().flat_map(|record| record.purged.iter().copied()).collect();
+        let included: BTreeSet<Sha256> =
+            self.records.iter().flat_map(|record| record.included.iter().copied()).collect();
         Some(PruneRecord { purged: purged.into_iter().collect(), included: included.into_iter().collect() })
     }
 }

@@ -29,7 +29,7 @@ impl RecordSet {
     }
 
     /// The stored records with these hashes, in order. The result is cut at `limits::RECORDS_PER_FRAME_MAX` records or
-    /// `limits::RECORDS_BYTES_MAX` bytes, but never before the first. `served` shows where to continue.
+    /// `limits::RECORDS_BYTES_MAX` bytes, but never before the first. `settled_count` shows where to continue.
     pub fn fetch<'a>(&'a self, hashes: &'a [Hash]) -> impl Iterator<Item = &'a Record> {
         let mut bytes_left = limits::RECORDS_BYTES_MAX;
         let found = hashes.iter().filter_map(|hash| self.get(hash)).take(limits::RECORDS_PER_FRAME_MAX);
@@ -43,6 +43,6 @@ impl RecordSet {
 
 /// The number of requested hashes that a reply ending with `last` has settled. Earlier hashes that it omits no longer
 /// exist, and later ones did not fit. An empty reply means that none exists.
-pub fn served(asked: &[Hash], last: Option<Hash>) -> usize {
-    asked.iter().position(|hash| Some(*hash) == last).map_or(asked.len(), |index| index + 1)
+pub fn served(requested: &[Hash], last: Option<Hash>) -> usize {
+    requested.iter().position(|hash| Some(*hash) == last).map_or(requested.len(), |index| index + 1)
 }

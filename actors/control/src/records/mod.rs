@@ -240,8 +240,8 @@ impl RecordSet {
 
     /// Whether this exact record is stored, either as an admitted one or as a secret that is kept only for its boxes.
     fn holds(&self, record: &Record) -> bool {
-        let at = record.subject_and_author();
-        self.kept.get(&at).or_else(|| self.boxes.get(&at)).is_some_and(|held| held.hash() == record.hash())
+        let key = record.subject_and_author();
+        self.kept.get(&key).or_else(|| self.boxes.get(&key)).is_some_and(|stored| stored.hash() == record.hash())
     }
 
     /// The record with this hash.

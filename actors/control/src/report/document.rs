@@ -210,7 +210,8 @@ impl Document {
 
     /// The title, the verdict and the figures as plain text.
     pub fn head_text(&self) -> String {
-        let figures: Vec<String> = self.figures.iter().map(|it| format!("{}: {}.", it.label, it.value)).collect();
+        let figures: Vec<String> =
+            self.figures.iter().map(|figure| format!("{}: {}.", figure.label, figure.value)).collect();
         format!("{}, {}\n{}.\n{}\n", self.title, self.period, self.headline, figures.join(" "))
     }
 

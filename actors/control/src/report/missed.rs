@@ -1,8 +1,8 @@
 //! Counts the scheduled backups that a machine has missed.
 //!
 //! A run is missed if the next one comes due before a complete backup is committed. It counts for the period in which
-//! that happens, and by the schedule that was in force at the time. Each job is counted by its own schedule and backups.
-//! A job that waits for a path misses nothing, because its disk may rightly be away. It can still become late.
+//! that happens, and by the schedule that was in force at the time. Each job is counted by its own schedule and
+//! backups. A job that waits for a path misses nothing, because its disk may rightly be away. It can still become late.
 //!
 //! The orchestrators do not know a machine's time zone. Unless its policy names one, the count is that of the zone in
 //! which it has missed the fewest runs, so that a machine which keeps its schedule never shows a miss.
@@ -78,23 +78,23 @@ impl<'a> Schedules<'a> {
     pub fn missed(
         &mut self,
         client: &ClientId,
-        stretches: Vec<Stretch>,
+        periods: Vec<Stretch>,
         known_from: UnixMillis,
         backups: &[UnixMillis],
     ) -> Option<u64> {
         let mut total = None;
-        for Stretch { since, until, values } in stretches {
+        for Stretch { since, until, values } in periods {
             let Some(values) = values.filter(|values| !values.schedule.is_manual() && values.wait_for.is_none()) else {
                 continue;
             };
             let margin = if values.time_zone.is_some() { 0 } else { OFFSET_MS_MAX };
-            let scope = Scope { since: since.max(known_from), from: self.period.from, until, margin };
-            let slots = scope.slots(&values.backups(client, TimeZone::UTC));
+            let counted = Scope { since: since.max(known_from), from: self.period.from, until, margin };
+            let slots = counted.slots(&values.backups(client, TimeZone::UTC));
             self.work += slots.len();
             if slots.len() > limits::REPORT_SLOTS_MAX {
                 return None;
             }
-            *total.get_or_insert(0) += scope.fewest_missed(&slots, backups);
+            *total.get_or_insert(0) += counted.fewest_missed(&slots, backups);
         }
         total
     }

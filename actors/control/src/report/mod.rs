@@ -125,13 +125,13 @@ impl<'a> Reporter<'a> {
         let is_known = complete_from.is_none_or(|from| from < self.period.until);
 
         let mut jobs = Vec::new();
-        for (name, stretches) in self.schedules.of_jobs(enrollment) {
+        for (name, periods) in self.schedules.of_jobs(enrollment) {
             let id = name.id();
             let mut times: Vec<UnixMillis> = backups.iter().filter(|(job, _)| *job == id).map(|(_, at)| *at).collect();
             let backups = times.len() as u64;
             times.extend(self.ledger.last_backup_before(client, id, self.period.from));
             times.sort_unstable();
-            let missed = if is_known { self.schedules.missed(client, stretches, known_from, &times) } else { None };
+            let missed = if is_known { self.schedules.missed(client, periods, known_from, &times) } else { None };
             jobs.push(JobFigures { name, backups, missed });
         }
         jobs
@@ -157,7 +157,7 @@ pub fn recovery(custody: Option<Custody>, health: Option<&Health>) -> &'static s
     recovery_words(custody, health, health.is_some_and(crate::escrow::has_recovery_key))
 }
 
-/// Like `recovery`, but in the released words that scripts match, in which a recovery key counts as escrow.
+/// Like `recovery_label`, but in the released words that scripts match, in which a recovery key counts as escrow.
 fn recovery_for_scripts(custody: Option<Custody>, health: Option<&Health>) -> &'static str {
     recovery_words(custody, health, false)
 }

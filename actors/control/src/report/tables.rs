@@ -215,7 +215,7 @@ impl Tables<'_> {
         for machine in &self.report.machines.items {
             let current = machine.health.as_ref().map(Health::jobs).unwrap_or_default();
             for job in JobFigures::of(machine) {
-                let verdict = current.iter().find(|it| it.name == job.name).map(MachineVerdict::of_job);
+                let verdict = current.iter().find(|health| health.name == job.name).map(MachineVerdict::of_job);
                 let is_fine =
                     job.missed.unwrap_or(0) == 0 && !verdict.as_ref().is_some_and(MachineVerdict::needs_attention);
                 rows.push(((is_fine, &machine.name), self.job(machine, &job, verdict)));

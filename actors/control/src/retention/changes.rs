@@ -85,22 +85,22 @@ struct Seen {
 }
 
 impl Seen {
-    fn of(step: &Step<'_>, before: Option<Self>) -> Self {
-        let predecessor = step.losses().first().map(|loss| loss.base);
-        let has_excluded = match (step.excluded, before) {
-            (Some(excluded), Some(before)) => !step.is_released && exclusions::is_notable(excluded, before.size),
+    fn of(backup: &Step<'_>, before: Option<Self>) -> Self {
+        let predecessor = backup.losses().first().map(|loss| loss.base);
+        let has_excluded = match (backup.excluded, before) {
+            (Some(excluded), Some(before)) => !backup.is_released && exclusions::is_notable(excluded, before.size),
             _ => false,
         };
         Self {
-            sequence: step.sequence,
-            at: step.at,
-            size: step.size,
-            generation: step.comparison.map(|comparison| comparison.generation),
+            sequence: backup.sequence,
+            at: backup.at,
+            size: backup.size,
+            generation: backup.comparison.map(|comparison| comparison.generation),
             is_compared: predecessor.is_some(),
-            lost: step.losses().first().map(|loss| loss.size.minus(step.excluded_data())).unwrap_or_default(),
-            encrypted_files: step.amount(Measure::EncryptedFiles).seen,
-            wiped_chunks: step.amount(Measure::WipedChunks).seen,
-            wiped: if step.has_replaced(Measure::WipedChunks) { predecessor } else { None },
+            lost: backup.losses().first().map(|loss| loss.size.minus(backup.excluded_data())).unwrap_or_default(),
+            encrypted_files: backup.amount(Measure::EncryptedFiles).seen,
+            wiped_chunks: backup.amount(Measure::WipedChunks).seen,
+            wiped: if backup.has_replaced(Measure::WipedChunks) { predecessor } else { None },
             excluded_from: if has_excluded { predecessor } else { None },
         }
     }
@@ -170,30 +170,30 @@ impl Changes {
     }
 
     /// Adds the next snapshot.
-    pub fn add(&mut self, step: &Step<'_>) {
-        let loss = step.losses().first();
+    pub fn add(&mut self, backup: &Step<'_>) {
+        let loss = backup.losses().first();
         let before = loss.and_then(|loss| self.find(loss.base));
-        if step.sequence > self.summarized
+        if backup.sequence > self.summarized
             && let Some((loss, before)) = loss.zip(before)
         {
-            let rest = step.excluded.map_or(before.size, |excluded| excluded.rest_of(before.size));
-            let loss = &Loss { base: loss.base, size: loss.size.minus(step.excluded_data()) };
+            let rest = backup.excluded.map_or(before.size, |excluded| excluded.rest_of(before.size));
+            let loss = &Loss { base: loss.base, size: loss.size.minus(backup.excluded_data()) };
             for tracker in &mut self.trackers {
-                if step.excluded.is_some() {
+                if backup.excluded.is_some() {
                     tracker.continue_in_rest(before.at, before.lost, rest);
                 }
-                tracker.add(step, rest, loss);
+                tracker.add(backup, rest, loss);
             }
             // The first chunk of a large file is few of its bytes, so the chunks show best when the files are back.
             let [_, by_chunks] = &mut self.trackers;
-            if step.has_replaced(Measure::EncryptedFiles) && !thresholds::is_tiny(before.size) {
-                by_chunks.hold_part(step, loss, step.amount(Measure::EncryptedFiles).unusual);
+            if backup.has_replaced(Measure::EncryptedFiles) && !thresholds::is_tiny(before.size) {
+                by_chunks.hold_part(backup, loss, backup.amount(Measure::EncryptedFiles).unusual);
             }
         }
-        if step.sequence > self.summarized && self.is_holding() {
-            self.attacked.insert(step.sequence);
+        if backup.sequence > self.summarized && self.is_holding() {
+            self.attacked.insert(backup.sequence);
         }
-        self.seen.push(Seen::of(step, before));
+        self.seen.push(Seen::of(backup, before));
     }
 
     /// The sequence numbers of the snapshots to hold.
@@ -209,17 +209,17 @@ impl Changes {
 
     /// The snapshots of which large directories were replaced in the 30 days before the last backup.
     pub fn wiped(&self) -> BTreeSet<u64> {
-        self.recent().filter_map(|seen| seen.wiped).collect()
+        self.recent().filter_map(|past| past.wiped).collect()
     }
 
     /// The snapshots of which the policy has excluded a notable part in those 30 days.
     pub fn before_exclusions(&self) -> BTreeSet<u64> {
-        self.recent().filter_map(|seen| seen.excluded_from).collect()
+        self.recent().filter_map(|past| past.excluded_from).collect()
     }
 
     fn recent(&self) -> impl Iterator<Item = &Seen> {
         let last = self.seen.last().map(|last| last.at).unwrap_or_default();
-        self.seen.iter().filter(move |seen| last.since(seen.at) <= STAY_MS)
+        self.seen.iter().filter(move |past| last.since(past.at) <= STAY_MS)
     }
 
     /// Whether the next snapshot, which has this coverage, is the first with the default exclusions of release 0.4.0.
@@ -228,8 +228,8 @@ impl Changes {
     }
 
     /// Whether the next snapshot begins or continues a hold.
-    pub fn looks_attacked(mut self, step: &Step<'_>) -> bool {
-        self.add(step);
+    pub fn looks_attacked(mut self, backup: &Step<'_>) -> bool {
+        self.add(backup);
         self.is_holding()
     }
 
@@ -244,15 +244,15 @@ impl Changes {
     }
 
     /// The amount of this measure that is usual for the series: the second largest recent one, so that one attack does
-    /// not excuse the next. A larger amount of the last snapshot or of the last `RUN_MS` counts instead, because the
-    /// next snapshot may continue it. Returns `None` if no snapshot was compared yet.
+    /// not excuse the next. A larger amount of the last snapshot or of the last `CONTINUED_LOSS_MS` counts instead,
+    /// because the next snapshot may continue it. Returns `None` if no snapshot was compared yet.
     fn usual(&self, measure: Measure, now: UnixMillis) -> Option<u64> {
-        let within = |time_ms| self.seen.iter().filter(move |seen| now.since(seen.at) <= time_ms);
-        let mut recent: Vec<u64> = within(LOSS_MEMORY_MS).map(|seen| seen.amount(measure)).collect();
+        let within = |time_ms| self.seen.iter().filter(move |past| now.since(past.at) <= time_ms);
+        let mut recent: Vec<u64> = within(LOSS_MEMORY_MS).map(|past| past.amount(measure)).collect();
         recent.sort_unstable();
         let second_largest = recent.iter().rev().nth(1).copied().unwrap_or(0);
-        let continued = within(RUN_MS).chain(self.seen.last()).map(|seen| seen.amount(measure)).max().unwrap_or(0);
-        self.seen.iter().any(|seen| seen.is_compared).then_some(second_largest.max(continued))
+        let continued = within(RUN_MS).chain(self.seen.last()).map(|past| past.amount(measure)).max().unwrap_or(0);
+        self.seen.iter().any(|past| past.is_compared).then_some(second_largest.max(continued))
     }
 
     /// The earlier snapshots to compare the next one with, given its size and what it lacks of its predecessor. The
@@ -270,12 +270,12 @@ impl Changes {
     /// Whether the domain was rotated after this snapshot, or shortly before it. `generation` is the current one.
     pub fn is_rotated_since(&self, sequence: u64, generation: u32) -> bool {
         let Some(base) = self.find(sequence) else { return false };
-        let recent = self.seen.iter().rev().take_while(|seen| base.at.since(seen.at) <= ROTATION_MS);
-        recent.filter_map(|seen| seen.generation).any(|earlier| earlier != generation)
+        let recent = self.seen.iter().rev().take_while(|past| base.at.since(past.at) <= ROTATION_MS);
+        recent.filter_map(|past| past.generation).any(|earlier| earlier != generation)
     }
 
     fn find(&self, sequence: u64) -> Option<Seen> {
-        let index = self.seen.binary_search_by_key(&sequence, |seen| seen.sequence).ok()?;
+        let index = self.seen.binary_search_by_key(&sequence, |past| past.sequence).ok()?;
         Some(self.seen[index])
     }
 

@@ -1,7 +1,7 @@
 //! The records that holds rest on, and the summary that replaces the comparisons of the others.
 //!
 //! Invariant: a series has the same holds after a drop as before, so none ends and none returns. The ledger keeps the
-//! direct successors of each snapshot by itself (`Ledger::droppable`).
+//! direct successors of each snapshot by itself (`Ledger::droppable_records`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,15 +35,17 @@ pub fn unneeded(
     droppable: &BTreeSet<u64>,
 ) -> Vec<Unneeded> {
     let mut candidates = BTreeMap::<SeriesId, BTreeSet<u64>>::new();
-    for snapshot in ledger.history_in(client, repository).filter(|it| droppable.contains(&it.commit.sequence)) {
+    for snapshot in
+        ledger.history_in(client, repository).filter(|snapshot| droppable.contains(&snapshot.commit.sequence))
+    {
         candidates.entry(snapshot.commit.series).or_default().insert(snapshot.commit.sequence);
     }
     let mut measured = Measurements::of((records, ledger), client).series;
-    let each = candidates.into_iter().filter_map(|(id, snapshots)| {
+    let by_series = candidates.into_iter().filter_map(|(id, snapshots)| {
         let series = measured.remove(&(*repository, id)).unwrap_or_default();
         unneeded_in((records, ledger), &series, snapshots)
     });
-    each.filter(|unneeded| !unneeded.snapshots.is_empty()).collect()
+    by_series.filter(|unneeded| !unneeded.snapshots.is_empty()).collect()
 }
 
 /// Narrows `snapshots` to those whose records no hold of this series needs, and summarizes their comparisons.
@@ -58,10 +60,10 @@ fn unneeded_in(
         snapshots.remove(&sequence);
     }
 
-    let stored = series.first().and_then(|first| first.summary(ledger)).map_or(0, |summary| summary.through);
+    let stored_through = series.first().and_then(|first| first.summary(ledger)).map_or(0, |summary| summary.through);
     let last =
         series.iter().rposition(|snapshot| snapshot.comparison.is_some() && snapshots.contains(&snapshot.sequence()));
-    let summary = last.filter(|last| series[*last].sequence() > stored).map(|last| {
+    let summary = last.filter(|last| series[*last].sequence() > stored_through).map(|last| {
         let SnapshotRecord { client, at, commit, .. } = &*series[last].record;
         let changes = Changes::of(ledger, &series[..=last], records.released_holds(client).of(&commit.series)).encode();
         SeriesSummary { series: commit.series, through: commit.sequence, lease: commit.lease, at: *at, changes }
@@ -71,7 +73,7 @@ fn unneeded_in(
     }
 
     // A later comparison counts only with the size of the predecessor that it names.
-    let through = summary.as_ref().map_or(stored, |summary| summary.through);
+    let through = summary.as_ref().map_or(stored_through, |summary| summary.through);
     let later = series.iter().filter(|snapshot| snapshot.sequence() > through);
     for loss in later.filter_map(|snapshot| snapshot.comparison.as_ref()?.losses.first()) {
         snapshots.remove(&loss.base);

@@ -1,8 +1,8 @@
 //! Holds, which keep the snapshots that have data which the newer ones of their series lack.
 //!
-//! A series can lose data in three ways. It shrinks, or its data is replaced, which orchestrators measure by themselves.
-//! Or it loses a disk, which only the client can see, however small the disk is. Holds are derived from the ledger, and
-//! only ever keep more.
+//! A series can lose data in three ways. It shrinks, or its data is replaced, which orchestrators measure by
+//! themselves. Or it loses a disk, which only the client can see, however small the disk is. Holds are derived from the
+//! ledger, and only ever keep more.
 //!
 //! A snapshot is *judged* if retention still applies to it: no person has forgotten it, and it is not purged.
 
@@ -157,12 +157,14 @@ pub(super) fn cause_of_shrinking(series: &[Measured<'_>], index: usize) -> Optio
 pub(super) fn bytes_with_disk_back(series: &[Measured<'_>], index: usize) -> Option<u64> {
     let before = &series[index];
     let (after, expected) = with_expected_sizes(series, index).next()?;
-    let had = &before.extent.coverage;
+    let coverage_before = &before.extent.coverage;
     let has_lost_mount = !after.is_correction && lost_mounts(before, after).next().is_some();
-    let has_emptied_directory = after.extent.coverage.emptied.iter().any(|digest| !had.emptied.contains(digest));
+    let has_emptied_directory =
+        after.extent.coverage.emptied.iter().any(|digest| !coverage_before.emptied.contains(digest));
     let has_lost_disk = has_lost_mount || has_emptied_directory;
-    let left = after.extent.size.bytes;
-    (has_lost_disk && expected.bytes.saturating_sub(left) >= TINY.bytes).then(|| expected.bytes.midpoint(left))
+    let bytes_left = after.extent.size.bytes;
+    (has_lost_disk && expected.bytes.saturating_sub(bytes_left) >= TINY.bytes)
+        .then(|| expected.bytes.midpoint(bytes_left))
 }
 
 /// Whether a snapshot has replaced its predecessor's data by that of an earlier snapshot, as a restore after ransomware
@@ -195,8 +197,8 @@ impl RecordSet {
     /// The releases of a client's holds.
     pub fn released_holds(&self, client: &ClientId) -> Releases {
         match self.winner(&Subject::ReleasedHolds(*client)).map(Record::payload) {
-            Some(Payload::ReleasedHolds(released)) => {
-                Releases { of_all: Some(released.through), by_series: released.series() }
+            Some(Payload::ReleasedHolds(released_through)) => {
+                Releases { of_all: Some(released_through.through), by_series: released_through.series() }
             }
             _ => Releases::default(),
         }
@@ -210,27 +212,29 @@ impl Holds {
         if jobs.is_empty() || ledger.cluster_version() < cluster_version::HOLDS {
             return holds;
         }
-        let Measurements { series: mut all, pending } = Measurements::of((records, ledger), client);
+        let Measurements { series: mut all_series, pending } = Measurements::of((records, ledger), client);
         holds.pending = pending;
-        all.retain(|(_, series), _| jobs.contains(&series.job()));
+        all_series.retain(|(_, series), _| jobs.contains(&series.job()));
         if !holds.pending.is_empty() {
-            for other in ledger.history(client).into_iter().filter(|it| !jobs.contains(&it.commit.series.job())) {
+            for other in
+                ledger.history(client).into_iter().filter(|snapshot| !jobs.contains(&snapshot.commit.series.job()))
+            {
                 holds.pending.remove(&other.id);
             }
         }
-        all.retain(|(repository, _), _| !records.is_storage_removed(repository));
+        all_series.retain(|(repository, _), _| !records.is_storage_removed(repository));
         let releases = records.released_holds(client);
-        for ((_, series_id), mut series) in all {
-            let released = releases.of(&series_id);
-            let changes = Changes::of(ledger, &series, released);
+        for ((_, series_id), mut series) in all_series {
+            let released_through = releases.of(&series_id);
+            let changes = Changes::of(ledger, &series, released_through);
             for snapshot in &mut series {
                 snapshot.looks_attacked |= changes.attacked.contains(&snapshot.sequence());
             }
-            holds.add_shrunk(&series, released);
-            holds.add_lost_disks(&series, released);
-            holds.add_replaced_disks(&series, released);
+            holds.add_shrunk(&series, released_through);
+            holds.add_lost_disks(&series, released_through);
+            holds.add_replaced_disks(&series, released_through);
             holds.add_changed(&series, &changes);
-            holds.add_mostly_excluded(&series, released);
+            holds.add_mostly_excluded(&series, released_through);
             holds.add_intact_predecessors(&series);
             holds.add_last_good(&series);
         }
@@ -262,24 +266,28 @@ impl Holds {
         }
     }
 
-    /// Whether `before` still needs a hold, because no snapshot has its data `back`. If only damaged or forgotten ones
-    /// have, it needs none, but is recorded as at risk so that it stays without an alert.
-    fn needs_hold<'s, 'a: 's>(&mut self, before: &Measured<'_>, back: impl Iterator<Item = &'s Measured<'a>>) -> bool {
-        let mut back = back.filter(|it| !it.is_skipped).peekable();
-        if back.peek().is_none() {
+    /// Whether `before` still needs a hold, because no snapshot is `with_data_back`. If only damaged or forgotten ones
+    /// are, it needs none, but is recorded as at risk so that it stays without an alert.
+    fn needs_hold<'s, 'a: 's>(
+        &mut self,
+        before: &Measured<'_>,
+        with_data_back: impl Iterator<Item = &'s Measured<'a>>,
+    ) -> bool {
+        let mut with_data_back = with_data_back.filter(|snapshot| !snapshot.is_skipped).peekable();
+        if with_data_back.peek().is_none() {
             return true;
         }
-        if !back.any(|it| it.is_good) {
+        if !with_data_back.any(|snapshot| snapshot.is_good) {
             self.at_risk.insert(before.record.id);
         }
         false
     }
 
     /// Holds the snapshots from which a change of the policy has left almost nothing, until that is undone.
-    fn add_mostly_excluded(&mut self, series: &[Measured<'_>], released: Option<LeaseId>) {
+    fn add_mostly_excluded(&mut self, series: &[Measured<'_>], released_through: Option<LeaseId>) {
         let mut held = Vec::new();
         let unreleased =
-            series.iter().enumerate().filter(|(_, snapshot)| Some(snapshot.record.commit.lease) > released);
+            series.iter().enumerate().filter(|(_, snapshot)| Some(snapshot.record.commit.lease) > released_through);
         for (index, after) in unreleased {
             let Some(excluded) = &after.excluded else { continue };
             let Some(before) = series[..index].iter().rfind(|earlier| earlier.sequence() == excluded.base) else {
@@ -312,12 +320,12 @@ impl Holds {
     /// Holds the last snapshot before each sudden shrinking of the series.
     ///
     /// Beyond the limit the oldest holds stay, because each of them is larger than all later snapshots.
-    fn add_shrunk(&mut self, series: &[Measured<'_>], released: Option<LeaseId>) {
+    fn add_shrunk(&mut self, series: &[Measured<'_>], released_through: Option<LeaseId>) {
         let mut held = Vec::new();
         for (index, before) in series.iter().enumerate().filter(|(_, snapshot)| snapshot.is_judged) {
             let Some(cause) = cause_of_shrinking(series, index) else { continue };
             let shrunk = &series[index + 1 + cause];
-            let is_released = Some(shrunk.record.commit.lease) <= released;
+            let is_released = Some(shrunk.record.commit.lease) <= released_through;
             if is_released || is_return(&series[index + cause], shrunk) {
                 continue;
             }
@@ -336,12 +344,12 @@ impl Holds {
     }
 
     /// A disk that returns may be a blank replacement, so its hold lasts until half of the lost size is back too.
-    fn add_replaced_disks(&mut self, series: &[Measured<'_>], released: Option<LeaseId>) {
+    fn add_replaced_disks(&mut self, series: &[Measured<'_>], released_through: Option<LeaseId>) {
         let mut held = Vec::new();
-        for (index, before) in series.iter().enumerate().filter(|(_, it)| it.is_judged) {
+        for (index, before) in series.iter().enumerate().filter(|(_, snapshot)| snapshot.is_judged) {
             let Some(bytes) = bytes_with_disk_back(series, index) else { continue };
-            let back = series[index + 2..].iter().filter(|it| it.extent.size.bytes >= bytes);
-            let is_released = Some(series[index + 1].record.commit.lease) <= released;
+            let back = series[index + 2..].iter().filter(|snapshot| snapshot.extent.size.bytes >= bytes);
+            let is_released = Some(series[index + 1].record.commit.lease) <= released_through;
             if !is_released && self.needs_hold(before, back) {
                 held.push((before.record.id, Reason::BeforeMissingSource));
             }
@@ -353,7 +361,7 @@ impl Holds {
     /// snapshot lacks.
     ///
     /// Beyond the limit, disks that are missing now come first, and then those that the most snapshots have.
-    fn add_lost_disks(&mut self, series: &[Measured<'_>], released: Option<LeaseId>) {
+    fn add_lost_disks(&mut self, series: &[Measured<'_>], released_through: Option<LeaseId>) {
         let judged: Vec<usize> = (0..series.len()).filter(|index| series[*index].is_judged).collect();
         let mut lost = BTreeSet::new();
         for group in DiskGroup::all_of(series) {
@@ -365,7 +373,7 @@ impl Holds {
             }
 
             let is_back = group.is_there_now || judged.last() == Some(&last);
-            if is_back || Some(series[last + 1].record.commit.lease) > released {
+            if is_back || Some(series[last + 1].record.commit.lease) > released_through {
                 lost.insert((is_back, Reverse(having.len()), last, having));
             }
             if lost.len() > limits::HOLDS_MAX {

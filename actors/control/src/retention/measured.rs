@@ -21,7 +21,7 @@ use crate::{Ledger, RecordSet};
 
 /// A snapshot whose extent is known.
 pub(super) struct Measured<'a> {
-    /// See `HistoryEntry::record`.
+    /// See `HistoryEntry::judged_record`.
     pub record: Cow<'a, SnapshotRecord>,
     pub extent: Cow<'a, Extent>,
     pub comparison: Option<Cow<'a, Comparison>>,
@@ -66,12 +66,12 @@ pub(super) fn with_expected_sizes<'s, 'a>(
     index: usize,
 ) -> impl Iterator<Item = (&'s Measured<'a>, TreeSize)> {
     let mut expected = series[index].extent.size;
-    let mut counted = series[index].sequence();
+    let mut counted_through = series[index].sequence();
     series[index + 1..].iter().map(move |snapshot| {
         // If the first snapshot with an exclusion is forgotten, the next one states the same exclusion again.
-        if let Some(excluded) = snapshot.excluded.as_ref().filter(|excluded| excluded.base >= counted) {
+        if let Some(excluded) = snapshot.excluded.as_ref().filter(|excluded| excluded.base >= counted_through) {
             expected = excluded.rest_of(expected);
-            counted = snapshot.sequence();
+            counted_through = snapshot.sequence();
         }
         (snapshot, expected)
     })
@@ -91,7 +91,7 @@ impl<'a> Measurements<'a> {
     /// becomes pending, together with the last measured one before it.
     pub fn of((records, ledger): (&RecordSet, &'a Ledger), client: &'a ClientId) -> Self {
         let incomplete = ledger.incomplete_snapshots(client);
-        let released = records.released_holds(client);
+        let releases = records.released_holds(client);
         let mut all = Self::default();
         // For each series, whether its previous snapshot is measured. Otherwise a loss may hide in the gap.
         let mut is_measured = BTreeMap::new();
@@ -111,17 +111,17 @@ impl<'a> Measurements<'a> {
                 continue;
             };
 
-            let by = disposition.as_ref().and_then(Disposition::forgotten).map(|forgotten| forgotten.by);
+            let forgotten_by = disposition.as_ref().and_then(Disposition::forgotten).map(|forgotten| forgotten.by);
             let Findings { excluded, looks_attacked } = record.findings();
             let mut snapshot = Measured {
                 record: entry.record(),
                 extent,
                 comparison: ledger.comparison(entry.original),
                 excluded,
-                looks_attacked: looks_attacked && Some(record.commit.lease) > released.of(&record.commit.series),
+                looks_attacked: looks_attacked && Some(record.commit.lease) > releases.of(&record.commit.series),
                 is_judged,
                 is_purged: disposition.is_some_and(|disposition| disposition.is_purged()),
-                is_good: !is_incomplete && matches!(by, None | Some(ForgottenBy::Policy(_))),
+                is_good: !is_incomplete && matches!(forgotten_by, None | Some(ForgottenBy::Policy(_))),
                 is_skipped: false,
                 is_correction: false,
             };
@@ -151,11 +151,11 @@ impl Changes {
         Self::of(ledger, &series, records.released_holds(&snapshot.client).of(&snapshot.commit.series))
     }
 
-    /// Replays the snapshots of a series, starting from its stored summary if it has one. `released` is the last lease
-    /// whose losses an admin has confirmed.
-    pub(super) fn of(ledger: &Ledger, series: &[Measured<'_>], released: Option<LeaseId>) -> Self {
+    /// Replays the snapshots of a series, starting from its stored summary if it has one. `released_through` is the
+    /// last lease whose losses an admin has confirmed.
+    pub(super) fn of(ledger: &Ledger, series: &[Measured<'_>], released_through: Option<LeaseId>) -> Self {
         let summary = series.first().and_then(|first| first.summary(ledger));
-        let mut changes = summary.and_then(|summary| Self::resume(summary, released)).unwrap_or_default();
+        let mut changes = summary.and_then(|summary| Self::resume(summary, released_through)).unwrap_or_default();
         changes.has_corrected_defaults = series.iter().any(Measured::has_corrected_defaults);
         for snapshot in series {
             // The next comparison starts before it, and shows by itself whether the held data is back.
@@ -167,7 +167,7 @@ impl Changes {
                 at: snapshot.record.at,
                 size: snapshot.extent.size,
                 comparison: snapshot.comparison.as_deref(),
-                is_released: Some(snapshot.record.commit.lease) <= released,
+                is_released: Some(snapshot.record.commit.lease) <= released_through,
                 excluded: snapshot.excluded.as_ref(),
                 is_correction: snapshot.is_correction,
             });

@@ -108,7 +108,8 @@ pub struct History {
     pub policy: u64,
     /// The reason why nothing expires at present, for a person.
     pub pause: Option<String>,
-    /// The `HistoryEntry::record` of all snapshots with their marks, oldest first. Dates are corrected for wrong clocks.
+    /// The `HistoryEntry::judged_record` of all snapshots with their marks, oldest first. Dates are corrected for wrong
+    /// clocks.
     pub snapshots: Vec<(SnapshotRecord, Option<Disposition>)>,
     holds: Holds,
     missing_data: BTreeSet<SnapshotId>,
@@ -149,7 +150,7 @@ impl History {
                 "{name} has no effect on retention: give keep_*, time_zone or {HOLDS_FIELD}"
             )));
         }
-        let keep = JobRules::overridden(&layers, &overrides).map_err(Failure::invalid)?;
+        let rules = JobRules::overridden(&layers, &overrides).map_err(Failure::invalid)?;
 
         // The commits in a removed storage cannot be read, and its snapshots must not come back.
         let mut snapshots = Vec::new();
@@ -163,12 +164,15 @@ impl History {
             client: *client,
             policy: ledger.policy_entry(),
             pause: pause(ledger, client, now),
-            holds: Holds::of_jobs((records, ledger), client, &keep.with_holds()),
-            keep,
+            holds: Holds::of_jobs((records, ledger), client, &rules.with_holds()),
+            keep: rules,
             snapshots,
             missing_data: ledger.incomplete_snapshots(client),
             shared: ledger.shared_snapshots(client, now),
-            recovering: ledger.reported(client).and_then(|it| it.report.unfinished_recovery()).unwrap_or_default(),
+            recovering: ledger
+                .reported(client)
+                .and_then(|stored| stored.report.unfinished_recovery())
+                .unwrap_or_default(),
             accepted,
             has_rewrites: ledger.cluster_version() >= cluster_version::REWRITES,
         })
@@ -190,10 +194,10 @@ impl History {
     }
 
     /// The reasons for keeping each judged snapshot. One without any expires.
-    pub fn reasons(&self, signed: &SignedDates) -> BTreeMap<SnapshotId, BTreeSet<Reason>> {
+    pub fn reasons(&self, signed_dates: &SignedDates) -> BTreeMap<SnapshotId, BTreeSet<Reason>> {
         let judged = || self.judged().map(|(snapshot, _)| snapshot);
         let by_ledger = self.evaluate(judged(), |snapshot| Some(snapshot.taken_at()), &self.missing_data);
-        let by_client = self.evaluate(judged(), |snapshot| signed.get(&snapshot.id).copied(), &BTreeSet::new());
+        let by_client = self.evaluate(judged(), |snapshot| signed_dates.get(&snapshot.id).copied(), &BTreeSet::new());
         let kept_for_disk = self.kept_for_lost_disks();
 
         let mut all = BTreeMap::new();
@@ -229,7 +233,7 @@ impl History {
     ///
     /// The ledger drops the damage of an expired snapshot. That one would then come back to stand in for a damaged one,
     /// be found damaged, and expire again, without end.
-    fn keep_damaged_together(&self, all: &mut BTreeMap<SnapshotId, BTreeSet<Reason>>) {
+    fn keep_damaged_together(&self, reasons_by_id: &mut BTreeMap<SnapshotId, BTreeSet<Reason>>) {
         if self.missing_data.is_empty() {
             return;
         }
@@ -239,12 +243,15 @@ impl History {
 
         let if_whole = self.evaluate(judged(), |snapshot| Some(snapshot.taken_at()), &BTreeSet::new());
         let is_kept = |snapshot: &&SnapshotRecord| {
-            [&*all, &if_whole].iter().filter_map(|kept| kept.get(&snapshot.id)).any(|reasons| !reasons.is_empty())
+            [&*reasons_by_id, &if_whole]
+                .iter()
+                .filter_map(|kept| kept.get(&snapshot.id))
+                .any(|reasons| !reasons.is_empty())
         };
         let staying: BTreeSet<_> = damaged().filter(is_kept).map(series_of).collect();
 
         for snapshot in damaged().filter(|snapshot| staying.contains(&series_of(snapshot))) {
-            let reasons = all.entry(snapshot.id).or_default();
+            let reasons = reasons_by_id.entry(snapshot.id).or_default();
             // The signed dates are judged without the damage, so this reason need not mean that the clocks differ.
             reasons.remove(&Reason::ClientClock);
             if reasons.is_empty() {
@@ -285,9 +292,9 @@ impl History {
 
     /// The commands that bring the ledger's marks in line with the policy. They expire the snapshots that nothing
     /// keeps, and restore the expired ones that are kept again.
-    pub fn expiries(&self, signed: &SignedDates) -> Vec<Expiry> {
-        let reasons = self.reasons(signed);
-        let mut all = Vec::<Expiry>::new();
+    pub fn expiries(&self, signed_dates: &SignedDates) -> Vec<Expiry> {
+        let reasons = self.reasons(signed_dates);
+        let mut expiries = Vec::<Expiry>::new();
         for (snapshot, disposition) in self.judged() {
             let is_kept = reasons.get(&snapshot.id).is_some_and(|reasons| !reasons.is_empty());
             let is_marked = disposition.is_some_and(|disposition| disposition.forgotten().is_some());
@@ -299,18 +306,18 @@ impl History {
                 let len = expiry.expire.len() + expiry.restore.len();
                 expiry.repository == snapshot.repository && len < limits::MARKS_AT_ONCE
             };
-            if !all.last().is_some_and(can_take_more) {
+            if !expiries.last().is_some_and(can_take_more) {
                 let client = self.client;
                 let repository = snapshot.repository;
                 let policy = self.policy;
-                all.push(Expiry { client, repository, policy, expire: Vec::new(), restore: Vec::new() });
+                expiries.push(Expiry { client, repository, policy, expire: Vec::new(), restore: Vec::new() });
             }
-            if let Some(Expiry { expire, restore, .. }) = all.last_mut() {
+            if let Some(Expiry { expire, restore, .. }) = expiries.last_mut() {
                 let list = if is_kept { restore } else { expire };
                 list.push(snapshot.commit.sequence);
             }
         }
-        all
+        expiries
     }
 
     /// The snapshots that an integrity check at `now` compares: every one that can have justified a recent expiry.
@@ -323,16 +330,16 @@ impl History {
             .filter(move |(_, disposition)| disposition.as_ref().and_then(Disposition::forgotten).is_none_or(is_recent))
     }
 
-    /// The expired snapshots that the signed policy keeps by their signed dates. Adding snapshots to an evaluation never
-    /// makes it keep more of the others, so later snapshots cannot turn an honest expiry into one of these.
-    pub fn unjustified(&self, signed: &SignedDates, now: UnixMillis) -> Vec<SnapshotId> {
+    /// The expired snapshots that the signed policy keeps by their signed dates. Adding snapshots to an evaluation
+    /// never makes it keep more of the others, so later snapshots cannot turn an honest expiry into one of these.
+    pub fn unjustified(&self, signed_dates: &SignedDates, now: UnixMillis) -> Vec<SnapshotId> {
         // A lost commit may have been the one that displaced them. The mark reports the loss.
-        if !self.keep.is_off() && self.checkable(now).any(|(snapshot, _)| !signed.contains_key(&snapshot.id)) {
+        if !self.keep.is_off() && self.checkable(now).any(|(snapshot, _)| !signed_dates.contains_key(&snapshot.id)) {
             return Vec::new();
         }
         let all = self.checkable(now).map(|(snapshot, _)| snapshot);
         let signed_date =
-            |snapshot: &SnapshotRecord| Some(signed.get(&snapshot.id).copied().unwrap_or(snapshot.taken_at()));
+            |snapshot: &SnapshotRecord| Some(signed_dates.get(&snapshot.id).copied().unwrap_or(snapshot.taken_at()));
         let kept = self.evaluate(all, signed_date, &BTreeSet::new());
 
         let mut unjustified = Vec::new();
@@ -350,8 +357,8 @@ impl History {
         unjustified
     }
 
-    /// Applies the rules to each repository and series. Its ordinary snapshots are judged without its imports. Snapshots
-    /// without a date are left out.
+    /// Applies the rules to each repository and series. Its ordinary snapshots are judged without its imports.
+    /// Snapshots without a date are left out.
     fn evaluate<'a>(
         &self,
         snapshots: impl Iterator<Item = &'a SnapshotRecord>,
@@ -377,11 +384,11 @@ impl History {
         for (&(repository, series, is_import), (ids, dated)) in &by_series {
             let reasons = match self.keep.keep(&series) {
                 None => vec![BTreeSet::from([Reason::RemovedJob]); dated.len()],
-                Some(keep) if is_import => {
+                Some(rules) if is_import => {
                     let backups = if self.has_rewrites { by_series.get(&(repository, series, false)) } else { None };
-                    keep.reasons_of_imports(dated, backups.map_or(&[][..], |(_, backups)| backups))
+                    rules.reasons_of_imports(dated, backups.map_or(&[][..], |(_, backups)| backups))
                 }
-                Some(keep) => keep.reasons(dated),
+                Some(rules) => rules.reasons(dated),
             };
             judged.extend(ids.iter().copied().zip(reasons));
         }
@@ -401,10 +408,10 @@ pub fn is_expired(forgotten: &Forgotten) -> bool {
 
 /// Fails if a policy has a retention setting that this program does not understand.
 fn check_fields_are_readable(layers: &Layers) -> Result<(), Failure> {
-    for unheeded in &layers.resolve().unheeded {
-        let field = &unheeded.field;
+    for setting in &layers.resolve().unheeded {
+        let field = &setting.field;
         // A setting that no fixed one overrides is unheeded because it is invalid for this program.
-        if unheeded.fixed_by.is_none() && depends_on(field) {
+        if setting.fixed_by.is_none() && depends_on(field) {
             return Err(Failure::invalid(format!(
                 "this orchestrator cannot read the policy field {field}: upgrade it"
             )));

@@ -249,8 +249,8 @@ impl Keep {
         reasons
     }
 
-    /// The newest snapshot of each of the last `count` periods, and the oldest snapshot if there are fewer periods. `good`
-    /// has the newest snapshot first, each with the index that is returned.
+    /// The newest snapshot of each of the last `count` periods, and the oldest snapshot if there are fewer periods.
+    /// `good` has the newest snapshot first, each with the index that is returned.
     fn newest_of_periods(
         &self,
         good: &[(usize, &Dated)],
@@ -258,15 +258,15 @@ impl Keep {
         count: u32,
     ) -> Vec<(usize, Reason)> {
         let mut kept = Vec::new();
-        let mut left = count;
+        let mut periods_left = count;
         let mut previous_period = None;
         for (position, (index, snapshot)) in good.iter().enumerate() {
-            if left == 0 {
+            if periods_left == 0 {
                 break;
             }
             let period = Some(period_of(self.local(snapshot.at)));
             if period != previous_period {
-                left -= 1;
+                periods_left -= 1;
                 previous_period = period;
                 // The last snapshots are kept as such, and need no second reason from `keep_last`.
                 if reason != Reason::LastDay || position >= self.last as usize {
@@ -280,7 +280,8 @@ impl Keep {
         kept
     }
 
-    /// The snapshots that `keep_within` keeps. `good` has the newest snapshot first, each with the index that is returned.
+    /// The snapshots that `keep_within` keeps. `good` has the newest snapshot first, each with the index that is
+    /// returned.
     fn within_span(&self, good: &[(usize, &Dated)]) -> Vec<usize> {
         let Some(within) = self.within else { return Vec::new() };
         let within_ms = u64::try_from(within.as_millis()).unwrap_or(u64::MAX);

@@ -4,7 +4,7 @@
 //! from expiring once most of its data is lost, and *passed* if it needs no hold. A *slice* is one of several losses
 //! that add up.
 //!
-//! Invariant: a `SeriesSummary` stores the types in `Memory`, so they are a stored format.
+//! Invariant: a `SeriesSummary` stores the types in `StoredTracker`, so they are a stored format.
 
 use std::collections::VecDeque;
 
@@ -151,7 +151,7 @@ pub(super) struct Tracker {
     pub bases: Vec<Base>,
 }
 
-/// The fields of a `Tracker` that a summary stores.
+/// The fields of a `LossTracker` that a summary stores.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Memory {
     has_history: bool,
@@ -187,13 +187,13 @@ impl Tracker {
     }
 
     /// Holds a snapshot's predecessor until a later one lacks almost nothing of it, measured by the `size` of the part.
-    pub fn hold_part(&mut self, step: &Step<'_>, loss: &Loss, size: u64) {
+    pub fn hold_part(&mut self, backup: &Step<'_>, loss: &Loss, size: u64) {
         let held: Vec<u64> = self.bases.iter().filter(|base| base.is_held()).map(|base| base.sequence).collect();
         if held.len() >= COUNTED_HOLDS_MAX || held.contains(&loss.base) {
             return;
         }
         self.bases.retain(|base| base.sequence != loss.base);
-        let mut base = self.predecessor(step, loss, size, State::Held { first: loss.base });
+        let mut base = self.predecessor(backup, loss, size, State::Held { first: loss.base });
         // The excluded amount is too large if files were moved out of an excluded directory. The part is lost anyway.
         let overstated = size.saturating_sub(base.missing).min(base.excluded);
         base.excluded -= overstated;
@@ -202,10 +202,10 @@ impl Tracker {
     }
 
     /// The base for the predecessor of a snapshot.
-    fn predecessor(&self, step: &Step<'_>, loss: &Loss, size: u64, state: State) -> Base {
+    fn predecessor(&self, backup: &Step<'_>, loss: &Loss, size: u64, state: State) -> Base {
         let missing = (self.measure)(loss.size);
-        let excluded = (self.measure)(step.excluded_data());
-        Base { sequence: loss.base, left_at: step.at, size, missing, state, excluded }
+        let excluded = (self.measure)(backup.excluded_data());
+        Base { sequence: loss.base, left_at: backup.at, size, missing, state, excluded }
     }
 
     /// Confirms all losses so far.
@@ -226,16 +226,16 @@ impl Tracker {
     }
 
     /// How much of a base's data a snapshot lacks although the policy does not exclude it, if the two were compared.
-    fn missing(measure: fn(TreeSize) -> u64, step: &Step<'_>, base: &Base) -> Option<u64> {
-        let loss = step.losses().iter().find(|loss| loss.base == base.sequence)?;
+    fn missing(measure: fn(TreeSize) -> u64, backup: &Step<'_>, base: &Base) -> Option<u64> {
+        let loss = backup.losses().iter().find(|loss| loss.base == base.sequence)?;
         Some(measure(loss.size).saturating_sub(base.excluded))
     }
 
     /// Updates how much of each base's data the policy excludes.
-    fn note_exclusion(&mut self, step: &Step<'_>) {
-        let excluded = (self.measure)(step.excluded_data());
+    fn note_exclusion(&mut self, backup: &Step<'_>) {
+        let excluded = (self.measure)(backup.excluded_data());
         for base in &mut self.bases {
-            let Some(loss) = step.losses().iter().find(|loss| loss.base == base.sequence) else { continue };
+            let Some(loss) = backup.losses().iter().find(|loss| loss.base == base.sequence) else { continue };
             let lost = (self.measure)(loss.size);
             if lost.saturating_add(base.size / 10) < base.excluded {
                 // Excluded data is back, as after a rollback, and must not pass for the data that was lost.
@@ -257,34 +257,34 @@ impl Tracker {
     }
 
     /// Adds a snapshot. The size of its predecessor and its loss are given without what the policy has excluded.
-    pub fn add(&mut self, step: &Step<'_>, before: TreeSize, loss: &Loss) {
-        self.drop_old_bases(step);
-        self.note_exclusion(step);
-        if step.is_correction {
+    pub fn add(&mut self, backup: &Step<'_>, before: TreeSize, loss: &Loss) {
+        self.drop_old_bases(backup);
+        self.note_exclusion(backup);
+        if backup.is_correction {
             self.bases.retain(|base| !matches!(base.state, State::Watched(_)));
             return;
         }
 
-        let change = self.change(before, step.size, loss);
-        let is_return = self.is_return(step, change);
+        let change = self.change(before, backup.size, loss);
+        let is_return = self.is_return(backup, change);
         if change.is_notable_loss() && !thresholds::is_tiny(before) {
-            let state = if is_return || !self.has_history { Some(State::Passed) } else { self.watch(step, change) };
+            let state = if is_return || !self.has_history { Some(State::Passed) } else { self.watch(backup, change) };
             if let Some(state) = state {
-                self.add_base(self.predecessor(step, loss, change.before, state));
+                self.add_base(self.predecessor(backup, loss, change.before, state));
             }
         }
-        self.update_bases(step, change);
-        self.hold_lost_bases(step);
-        self.remember(step, change, is_return);
+        self.update_bases(backup, change);
+        self.hold_lost_bases(backup);
+        self.remember(backup, change, is_return);
     }
 
     /// Drops the watched and passed bases whose time is over. Held ones stay.
-    fn drop_old_bases(&mut self, step: &Step<'_>) {
+    fn drop_old_bases(&mut self, backup: &Step<'_>) {
         self.bases.retain(|base| {
-            let age = step.at.since(base.left_at);
+            let age = backup.at.since(base.left_at);
             match base.state {
                 // Losses after a release do not add to those that it confirmed.
-                State::Watched(watch) => age <= WATCH_MS && watch.is_released == step.is_released,
+                State::Watched(watch) => age <= WATCH_MS && watch.is_released == backup.is_released,
                 State::Held { .. } => true,
                 State::Passed => age <= LOSS_MEMORY_MS,
             }
@@ -292,22 +292,22 @@ impl Tracker {
     }
 
     /// Whether most of a snapshot's new data is that of an earlier one.
-    fn is_return(&self, step: &Step<'_>, change: Change) -> bool {
+    fn is_return(&self, backup: &Step<'_>, change: Change) -> bool {
         self.bases.iter().any(|base| {
             // A base that was not compared has regained nothing.
-            let missing_now = Self::missing(self.measure, step, base).unwrap_or(u64::MAX);
+            let missing_now = Self::missing(self.measure, backup, base).unwrap_or(u64::MAX);
             let regained = base.missing.saturating_sub(missing_now);
             regained >= base.size.div_ceil(NOTABLE_PARTS) && regained >= change.gained / 2
         })
     }
 
     /// The watch that a loss starts, unless the loss is usual or continues another.
-    fn watch(&self, step: &Step<'_>, change: Change) -> Option<State> {
-        let usual = self.usual_loss(step.at, change.before);
+    fn watch(&self, backup: &Step<'_>, change: Change) -> Option<State> {
+        let usual = self.usual_loss(backup.at, change.before);
         let is_continued = self.run.is_some_and(|(_, last)| is_similar(last.lost_of(change.before), change.lost));
         let is_unusual = !is_similar(usual, change.lost) && !is_continued;
         let is_minor = change.lost < change.before / 4;
-        is_unusual.then_some(State::Watched(Watch { usual, is_minor, lost: 0, is_released: step.is_released }))
+        is_unusual.then_some(State::Watched(Watch { usual, is_minor, lost: 0, is_released: backup.is_released }))
     }
 
     /// The second largest recent change. The largest is left out, so that one attack does not excuse the next.
@@ -336,21 +336,21 @@ impl Tracker {
     }
 
     /// Takes over the comparisons of a snapshot, and ends the holds whose data is back.
-    fn update_bases(&mut self, step: &Step<'_>, change: Change) {
-        let mut back = Vec::new();
+    fn update_bases(&mut self, backup: &Step<'_>, change: Change) {
+        let mut recovered_bases = Vec::new();
         for base in &mut self.bases {
-            let Some(missing) = Self::missing(self.measure, step, base) else { continue };
+            let Some(missing) = Self::missing(self.measure, backup, base) else { continue };
             base.missing = missing;
             if let State::Watched(watch) = &mut base.state {
                 watch.lost = watch.lost.saturating_add(change.unusual_loss(watch.usual)).min(missing);
             }
             let is_data_back = missing <= base.size / 10;
             if is_data_back {
-                back.push(base.sequence);
+                recovered_bases.push(base.sequence);
             }
         }
         for base in &mut self.bases {
-            if matches!(base.state, State::Held { first } if back.contains(&first)) {
+            if matches!(base.state, State::Held { first } if recovered_bases.contains(&first)) {
                 base.state = State::Passed;
             }
         }
@@ -359,7 +359,7 @@ impl Tracker {
 
     /// Holds the oldest watched snapshot that has lost most of its data. The later watched ones are held with it,
     /// because the first loss may have been intended, and then one of them is the last good snapshot.
-    fn hold_lost_bases(&mut self, step: &Step<'_>) {
+    fn hold_lost_bases(&mut self, backup: &Step<'_>) {
         let Some(newest) = self.bases.iter().rfind(|base| base.has_lost_most()).map(|base| base.left_at) else {
             return;
         };
@@ -375,27 +375,27 @@ impl Tracker {
                 first = Some(base.sequence);
             }
             if let Some(first) = first {
-                base.state = if step.is_released { State::Passed } else { State::Held { first } };
+                base.state = if backup.is_released { State::Passed } else { State::Held { first } };
             }
         }
     }
 
     /// Records a change as evidence of what is usual. A return to earlier data is not recorded, and ends the current
     /// run of losses.
-    fn remember(&mut self, step: &Step<'_>, change: Change, is_return: bool) {
+    fn remember(&mut self, backup: &Step<'_>, change: Change, is_return: bool) {
         self.has_history = true;
-        self.run = self.run.filter(|(at, _)| !is_return && step.at.since(*at) <= RUN_MS);
+        self.run = self.run.filter(|(at, _)| !is_return && backup.at.since(*at) <= RUN_MS);
         if is_return {
             return;
         }
         if change.is_notable_loss() {
-            self.run = Some((step.at, change));
+            self.run = Some((backup.at, change));
         }
         if change.is_notable() {
             if self.changes.len() == CHANGES_MAX {
                 self.changes.pop_front();
             }
-            self.changes.push_back((step.at, change));
+            self.changes.push_back((backup.at, change));
         }
     }
 }

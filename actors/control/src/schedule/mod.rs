@@ -132,8 +132,8 @@ pub fn civil(zone: &TimeZone, at: UnixMillis) -> DateTime {
 }
 
 /// The first instant with this local time. A time that daylight saving skips maps to the end of the gap.
-fn instant(zone: &TimeZone, shown: DateTime) -> Option<UnixMillis> {
-    let ambiguous = zone.to_ambiguous_timestamp(shown);
+fn instant(zone: &TimeZone, local: DateTime) -> Option<UnixMillis> {
+    let ambiguous = zone.to_ambiguous_timestamp(local);
     let is_left_out = matches!(ambiguous.offset(), AmbiguousOffset::Gap { .. });
     let earlier = ambiguous.earlier().ok()?;
     let at = if is_left_out { zone.following(earlier).next()?.timestamp() } else { earlier };
@@ -208,9 +208,11 @@ impl Timetable {
             }
             Rule::At(calendar) => {
                 let at = UnixMillis(at.0.saturating_sub(self.offset));
-                let shown = std::iter::successors(calendar.after(civil(&self.zone, at)), |last| calendar.after(*last));
+                let local_times =
+                    std::iter::successors(calendar.after(civil(&self.zone, at)), |last| calendar.after(*last));
                 // In the repeated hour of a daylight saving change, a later local time can be an earlier instant.
-                let slot = shown.map_while(|shown| instant(&self.zone, shown)).find(|slot| *slot > at)?;
+                let slot =
+                    local_times.map_while(|local_times| instant(&self.zone, local_times)).find(|slot| *slot > at)?;
                 slot.0.checked_add(self.offset)
             }
         };
@@ -252,7 +254,8 @@ impl Timetable {
     }
 
     /// Plans the next run by this timetable, which may differ from that of the last run. A run that is due stays due.
-    /// So does a past slot if the next one is more than `overdue` after the last run, because the machine would be late.
+    /// So does a past slot if the next one is more than `overdue` after the last run, because the machine would be
+    /// late.
     pub fn follow(&self, runs: &mut Runs, overdue: impl Fn() -> Option<Duration>, now: UnixMillis) {
         let Some(covered) = runs.covered else { return };
         if runs.planned.is_some_and(|planned| planned <= now) {
@@ -293,11 +296,11 @@ impl Timetable {
             Some(covered) if covered.since(began) <= STEP_BACK_MS => covered.max(began),
             _ => began,
         };
-        let retry_at = retry.map(|first_pause| {
-            let pause = Backoff::new(first_pause, RETRY_MAX.max(first_pause)).delay(runs.failures.min(16));
+        let retry_at = retry.map(|first_backoff| {
+            let backoff = Backoff::new(first_backoff, RETRY_MAX.max(first_backoff)).delay(runs.failures.min(16));
             // Bound the end time, in case the clock jumped during the run.
             let ended = ended.min(began.plus_secs(7 * 86_400));
-            ended.plus_secs(pause.as_secs())
+            ended.plus_secs(backoff.as_secs())
         });
         *runs = Runs {
             covered: Some(covered),
@@ -308,7 +311,8 @@ impl Timetable {
         u32::try_from(missed).unwrap_or(u32::MAX)
     }
 
-    /// The number of allowed slots after the last run, up to `until`. It is 0 if the schedule has changed since that run.
+    /// The number of allowed slots after the last run, up to `until`. It is 0 if the schedule has changed since that
+    /// run.
     fn slots_passed(&self, runs: &Runs, until: UnixMillis) -> usize {
         let Some(covered) = runs.covered else { return 0 };
         if runs.schedule != self.schedule.text {

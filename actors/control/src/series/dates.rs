@@ -1,7 +1,8 @@
 //! Finds the date in the name of an archive, in a path or in a tag.
 //!
 //! Borg's users tell their series apart by name. The paths cannot: all archives of `.` or of standard input have the
-//! same. Only the least ambiguous format in a name counts, so that `vm2001` and `web-01` before a date stay as they are.
+//! same. Only the least ambiguous format in a name counts, so that `vm2001` and `web-01` before a date stay as they
+//! are.
 
 use std::ops::RangeInclusive;
 
@@ -17,15 +18,16 @@ const WEEKDAYS: &str = "monday tuesday wednesday thursday friday saturday sunday
 const TIME_WORDS: &str = "T Z at am pm AM PM UTC GMT BST WET WEST CET CEST EET EEST MSK IST JST AEST AEDT NZST NZDT \
                           EST EDT CST CDT MST MDT PST PDT";
 
-/// Replaces each date, with its weekday, time and time zone, by `*`. `made` is the day on which the archive was made.
-pub fn without_dates(name: &str, made: Date) -> String {
+/// Replaces each date, with its weekday, time and time zone, by `*`. `archive_date` is the day on which the archive was
+/// made.
+pub fn without_dates(name: &str, archive_date: Date) -> String {
     // In `01-03-2024-12-30`, only the archive's own date shows which of the numbers are the date.
-    let exact = near(made).flat_map(exact_formats);
+    let exact = near(archive_date).flat_map(exact_formats);
     // Formats with a full year come first.
     let (long, short): (Vec<_>, Vec<_>) = exact.partition(|format| format.len() > "yy/mm/dd$".len());
     let formats = long.iter().map(String::as_str).chain(CLEAR_FORMATS.split(' '));
     let formats = formats.chain(short.iter().map(String::as_str)).chain(VAGUE_FORMATS.split(' '));
-    let year = made.year().unsigned_abs().into();
+    let year = archive_date.year().unsigned_abs().into();
     formats.map(|format| replace(name, format, year)).find(|masked| masked != name).unwrap_or_else(|| name.into())
 }
 
@@ -34,12 +36,12 @@ pub(super) fn without_clear_dates(text: &str) -> String {
     replace_first(text, CLEAR_FORMATS.split(' '))
 }
 
-/// Replaces only the date of `made` itself in a path, because any other date names the data and not the run. With
-/// `or_month`, its year and month count too.
-pub(super) fn without_own_date(path: &str, made: Date, or_month: bool) -> String {
+/// Replaces only the date of `archive_date` itself in a path, because any other date names the data and not the run.
+/// With `or_month`, its year and month count too.
+pub(super) fn without_own_date(path: &str, archive_date: Date, or_month: bool) -> String {
     let mut path = path.to_owned();
     let mut formats = vec!["s$".to_owned()];
-    for day in near(made) {
+    for day in near(archive_date) {
         path = format!("{path}/").replace(&day.strftime("/%Y/%m/%d/").to_string(), "/*/");
         path.pop();
         formats.extend(exact_formats(day));
@@ -48,7 +50,7 @@ pub(super) fn without_own_date(path: &str, made: Date, or_month: bool) -> String
     // Formats with a full year come first.
     formats.sort_by_key(|format| std::cmp::Reverse(format.len()));
     if or_month {
-        formats.extend(near(made).map(|day| day.strftime("%Y/%m$").to_string()));
+        formats.extend(near(archive_date).map(|day| day.strftime("%Y/%m$").to_string()));
     }
     let names: Vec<String> =
         path.split('/').map(|name| replace_first(name, formats.iter().map(String::as_str))).collect();
@@ -65,9 +67,9 @@ pub(super) fn is_month(word: &str) -> bool {
     after_name(word, MONTHS) == Some("")
 }
 
-/// The days that `made` can be in some time zone.
-fn near(made: Date) -> impl Iterator<Item = Date> {
-    [Ok(made), made.yesterday(), made.tomorrow()].into_iter().flatten()
+/// The days that `archive_date` can be in some time zone.
+fn near(archive_date: Date) -> impl Iterator<Item = Date> {
+    [Ok(archive_date), archive_date.yesterday(), archive_date.tomorrow()].into_iter().flatten()
 }
 
 /// The formats that match only this day.
@@ -130,9 +132,9 @@ fn field(text: &str, letter: char, year: u64) -> Option<&str> {
         'n' => number(digits(text), 1..=31),
         // Seconds or milliseconds since 1970.
         's' => number(13, 1_000_000_000_000..=1_999_999_999_999).or_else(|| number(10, 1_000_000_000..=1_999_999_999)),
-        't' => {
-            Some(number(2, 0..=23)?.strip_prefix(':')?.trim_start_matches(|it: char| it.is_ascii_digit() || it == ':'))
-        }
+        't' => Some(
+            number(2, 0..=23)?.strip_prefix(':')?.trim_start_matches(|next: char| next.is_ascii_digit() || next == ':'),
+        ),
         'b' => after_name(text, MONTHS),
         'a' => after_name(text, WEEKDAYS),
         // A weekday that is written in full.
@@ -149,16 +151,16 @@ fn field(text: &str, letter: char, year: u64) -> Option<&str> {
 /// Skips the numbers and words after the start of a date that belong to it.
 fn skip_time(mut text: &str, lacks_month: bool) -> &str {
     loop {
-        let rest = text.trim_start_matches(|it: char| it.is_ascii_digit() || SEPARATORS.contains(&it));
+        let rest = text.trim_start_matches(|letter: char| letter.is_ascii_digit() || SEPARATORS.contains(&letter));
         let (word, after) = rest.split_at(word(rest).len());
-        let follows_number = text[..text.len() - rest.len()].ends_with(|it: char| it.is_ascii_digit());
+        let follows_number = text[..text.len() - rest.len()].ends_with(|letter: char| letter.is_ascii_digit());
 
         // The units are those of `12h30m`, and the periods those of `2024-W07` and `2024-Q1`.
         let is_unit = follows_number && matches!(word, "h" | "m" | "s");
         let is_period = matches!(word, "W" | "Q") && digits(after) > 0;
         let is_weekday = after_name(rest, WEEKDAYS).is_some() && digits(after) == 0;
         let is_month = lacks_month && after_name(rest, MONTHS).is_some();
-        let is_time_word = TIME_WORDS.split(' ').any(|known| known == word);
+        let is_time_word = TIME_WORDS.split(' ').any(|time_word| time_word == word);
         if !(is_unit || is_period || is_weekday || is_month || is_time_word) {
             return rest;
         }
@@ -174,7 +176,7 @@ fn after_name<'a>(text: &'a str, names: &str) -> Option<&'a str> {
 }
 
 fn word(text: &str) -> &str {
-    text.split(|it: char| !it.is_alphabetic()).next().unwrap_or_default()
+    text.split(|letter: char| !letter.is_alphabetic()).next().unwrap_or_default()
 }
 
 fn digits(text: &str) -> usize {

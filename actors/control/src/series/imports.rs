@@ -95,7 +95,8 @@ fn positions_by<K: Ord>(originals: &[Original], key: impl Fn(usize) -> K) -> Vec
     positions.into_values().collect()
 }
 
-/// The traits that tell these snapshots apart. Snapshots of one thing have none, and so keep the series of earlier releases.
+/// The traits that tell these snapshots apart. Snapshots of one thing have none, and so keep the series of earlier
+/// releases.
 fn labels(history: &[&Traits], is_stream: bool) -> Labels {
     let mut labels: Labels = history.windows(2).flat_map(|pair| pair[0].rival_words(pair[1])).collect();
     if is_stream {
@@ -108,14 +109,15 @@ fn labels(history: &[&Traits], is_stream: bool) -> Labels {
 
 /// Whether snapshots whose paths differ only in their changing parts may be of different things. That is assumed if at
 /// least a third of them closely follow another, as in a loop over several volumes.
-fn is_batched(run: &[&Original]) -> bool {
-    let differing = run.windows(2).filter(|pair| pair[0].paths != pair[1].paths || pair[0].paths.is_empty());
+fn is_batched(snapshots: &[&Original]) -> bool {
+    let differing = snapshots.windows(2).filter(|pair| pair[0].paths != pair[1].paths || pair[0].paths.is_empty());
     let gaps: Vec<u64> = differing.map(|pair| pair[1].at.since(pair[0].at)).collect();
     let short_gaps = gaps.iter().filter(|gap| **gap < BATCH_GAP_MAX).count();
-    let has_pause = gaps.iter().any(|gap| *gap >= PAUSE_MIN);
+    let has_gap_between_runs = gaps.iter().any(|gap| *gap >= PAUSE_MIN);
     // Outside a temporary directory, even a single run may be a loop over volumes with random names.
-    let is_in_temporary_directory = run.iter().flat_map(|original| &original.paths).all(|path| is_temporary(path));
-    short_gaps > 0 && short_gaps * 3 >= gaps.len() && (has_pause || !is_in_temporary_directory)
+    let is_in_temporary_directory =
+        snapshots.iter().flat_map(|original| &original.paths).all(|path| is_temporary(path));
+    short_gaps > 0 && short_gaps * 3 >= gaps.len() && (has_gap_between_runs || !is_in_temporary_directory)
 }
 
 /// The number of snapshots that have each path, and each run of letters and digits in a path or name.

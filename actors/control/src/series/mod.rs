@@ -1,7 +1,7 @@
 //! Chooses the series that a backup joins, from the series that its job has.
 //!
-//! Retention lets a snapshot displace the others of its series, and never expires the last ones of a series. So a backup
-//! must join only a series whose data it has too, and should not leave one behind without need.
+//! Retention lets a snapshot displace the others of its series, and never expires the last ones of a series. So a
+//! backup must join only a series whose data it has too, and should not leave one behind without need.
 //!
 //! A *trait* is a tag of a backup, or its own exclusions. A *label* is a trait that names what was backed up, and so
 //! keeps two series of the same sources apart.
@@ -142,7 +142,8 @@ impl NewBackup {
         self.origin == Origin::Policy && !self.traits.has_own_exclusions()
     }
 
-    /// Whether it can continue a series of fewer sources. Paths that a person names belong together only in a named job.
+    /// Whether it can continue a series of fewer sources. Paths that a person names belong together only in a named
+    /// job.
     pub fn can_extend(&self) -> bool {
         self.origin == Origin::Policy || self.origin == Origin::Paths && self.derived.job().is_some()
     }
@@ -162,9 +163,9 @@ impl NewBackup {
             && survey.missing.iter().all(|source| note.sources.contains(source))
     }
 
-    /// Chooses which of its job's `known` series the backup continues, if any, and builds the note for its manifest.
-    pub fn choose(&self, known: &[Series], survey: &Survey) -> Choice {
-        let candidates: Vec<&Series> = known.iter().filter(|series| self.is_candidate(series, survey)).collect();
+    /// Chooses which of its job's `existing` series the backup continues, if any, and builds the note for its manifest.
+    pub fn choose(&self, existing: &[Series], survey: &Survey) -> Choice {
+        let candidates: Vec<&Series> = existing.iter().filter(|series| self.is_candidate(series, survey)).collect();
         let labels = if self.is_plain() { Labels::new() } else { self.labels(&candidates) };
         let has_fitting_labels = |series: &&Series| {
             if self.is_plain() { series.labels().is_empty() } else { series.is_for(&self.traits, &labels) }

@@ -46,8 +46,8 @@ pub fn originals_of_rewrites<'a>(records: &[&'a SnapshotRecord]) -> BTreeMap<Sna
     originals
 }
 
-/// For each listed replacement that a location lacks, the newest of its originals that the location has, unless that one
-/// is listed too.
+/// For each listed replacement that a location lacks, the newest of its originals that the location has, unless that
+/// one is listed too.
 pub fn fallbacks<'a>(
     records: &[&'a SnapshotRecord],
     is_listed: &dyn Fn(&SnapshotRecord) -> bool,
@@ -61,14 +61,14 @@ pub fn fallbacks<'a>(
 
     let originals = originals_of_rewrites(records);
     let original_of = |record: &SnapshotRecord| originals.get(&record.id).copied();
-    let mut found = Vec::new();
+    let mut stand_ins = Vec::new();
     for replacement in missing {
         let mut earlier_versions = std::iter::successors(original_of(replacement), |record| original_of(record));
         if let Some(original) = earlier_versions.find(|record| is_stored(record))
             && !is_listed(original)
         {
-            found.push(Fallback { original, replacement });
+            stand_ins.push(Fallback { original, replacement });
         }
     }
-    found
+    stand_ins
 }

@@ -20,7 +20,7 @@ pub struct ForgetSelection<'a> {
     pub all: bool,
     /// Selects the snapshots that retention does not keep.
     pub expired: bool,
-    /// Selects the snapshots that are already forgotten. It has an effect only with `now`.
+    /// Selects the snapshots that are already forgotten. It has an effect only with `skips_grace`.
     pub forgotten: bool,
     /// Limits the selection to this job.
     pub job: Option<&'a JobName>,

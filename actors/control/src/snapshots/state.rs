@@ -22,13 +22,13 @@ pub enum DataState {
 impl DataState {
     /// The state of a snapshot according to the orchestrators' attestations.
     pub fn of(snapshot: &SnapshotRecord, attests: &[ClientAttest]) -> Self {
-        let incomplete = attests.iter().flat_map(|one| &one.attest.lacking);
-        let chunks: u64 = incomplete.filter(|one| one.snapshot == snapshot.id).map(|one| one.chunks).sum();
+        let incomplete = attests.iter().flat_map(|entry| &entry.attest.lacking);
+        let chunks: u64 = incomplete.filter(|entry| entry.snapshot == snapshot.id).map(|entry| entry.chunks).sum();
         if chunks > 0 {
             return Self::Missing { chunks };
         }
-        match attests.iter().find(|one| (one.client, one.repository) == (snapshot.client, snapshot.repository)) {
-            Some(one) if snapshot.commit.sequence <= one.attest.through => Self::Present,
+        match attests.iter().find(|entry| (entry.client, entry.repository) == (snapshot.client, snapshot.repository)) {
+            Some(entry) if snapshot.commit.sequence <= entry.attest.through => Self::Present,
             _ => Self::Unchecked,
         }
     }

@@ -76,7 +76,7 @@ pub enum Start {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Pending {
     version: String,
-    /// The `UpgradeGoal::terms` of the attempts so far. A change resets the backoff.
+    /// The `UpgradeGoal::settings_hash` of the attempts so far. A change resets the backoff.
     terms: Hash,
     due: UnixMillis,
     attempts: u32,
@@ -85,11 +85,11 @@ struct Pending {
 }
 
 impl Pending {
-    /// Postpones the next attempt by `retry`, doubled for each attempt after the first, up to `PAUSE_MAX`.
+    /// Postpones the next attempt by `retry`, doubled for each attempt after the first, up to `BACKOFF_MAX`.
     fn pause(&mut self, retry: Duration, now: UnixMillis) {
         let doublings = self.attempts.saturating_sub(1).min(20);
-        let pause = Backoff::new(retry, PAUSE_MAX).delay(doublings);
-        self.due = now.plus_secs(pause.as_secs());
+        let backoff = Backoff::new(retry, PAUSE_MAX).delay(doublings);
+        self.due = now.plus_secs(backoff.as_secs());
     }
 }
 
@@ -124,14 +124,14 @@ impl Upgrades {
         // A downgrade is allowed only to undo the last upgrade, and only for a while.
         let recent_upgrade = self.last.as_ref().filter(|last| now < last.at.plus_secs(UNDO_SECS));
         let undoable = recent_upgrade.and_then(Step::range);
-        let undoes = |wanted| undoable.as_ref().is_some_and(|range| range.end == *goal.own && range.contains(wanted));
-        let Some(wanted) = goal.wanted.filter(|wanted| *wanted > goal.own || undoes(*wanted)) else {
+        let undoes = |target| undoable.as_ref().is_some_and(|range| range.end == *goal.own && range.contains(target));
+        let Some(target) = goal.wanted.filter(|target| *target > goal.own || undoes(*target)) else {
             self.pending = None;
             return false;
         };
-        let version = wanted.to_string();
+        let version = target.to_string();
         let terms = goal.terms;
-        let delay = if wanted < goal.own { Duration::ZERO } else { goal.delay.min(PAUSE_MAX) };
+        let delay = if target < goal.own { Duration::ZERO } else { goal.delay.min(PAUSE_MAX) };
         let unchanged = self.pending.take().filter(|pending| pending.version == version && pending.terms == terms);
         let due = now.plus_secs(delay.as_secs());
         let pending =
@@ -156,19 +156,21 @@ impl Upgrades {
         }
     }
 
-    /// Begins the probation of the pending version, which has passed its trial run and is about to replace `own`.
-    pub fn note_installing(&mut self, own: &Version, now: UnixMillis) {
+    /// Begins the probation of the pending version, which has passed its trial run and is about to replace
+    /// `running_version`.
+    pub fn note_installing(&mut self, running_version: &Version, now: UnixMillis) {
         self.probation = self.pending.as_ref().map(|pending| {
-            let step = Step { from: own.to_string(), to: pending.version.clone(), at: now };
+            let step = Step { from: running_version.to_string(), to: pending.version.clone(), at: now };
             Probation { step, terms: pending.terms, starts: 0 }
         });
     }
 
-    /// Records a start of version `own`, and decides whether to roll it back.
-    pub fn start(&mut self, own: &Version, now: UnixMillis) -> Start {
+    /// Records a start of version `running_version`, and decides whether to roll it back.
+    pub fn start(&mut self, running_version: &Version, now: UnixMillis) -> Start {
         // The probation ends if another version runs, or if the upgrade can no longer be undone.
-        self.probation
-            .take_if(|probation| probation.step.to != own.to_string() || probation.step.at.plus_secs(UNDO_SECS) < now);
+        self.probation.take_if(|probation| {
+            probation.step.to != running_version.to_string() || probation.step.at.plus_secs(UNDO_SECS) < now
+        });
         let Some(probation) = &mut self.probation else {
             return Start::Proven;
         };

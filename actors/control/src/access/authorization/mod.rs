@@ -49,7 +49,7 @@ impl Standing {
                 return Self::Admin(*key);
             }
         }
-        let Some(holder) = ledger.holder_of(key) else {
+        let Some(enrollment) = ledger.holder_of(key) else {
             if let Some(role) = records.person(key).and_then(|person| person.role) {
                 return Self::Person(role);
             }
@@ -64,13 +64,13 @@ impl Standing {
                 None => Self::Unauthenticated,
             };
         };
-        if holder.keys.tls != *key {
+        if enrollment.keys.tls != *key {
             return Self::Replaced;
         }
-        if records.keys_revoked(&holder.client, holder.certificate_number) {
+        if records.keys_revoked(&enrollment.client, enrollment.certificate_number) {
             Self::Revoked
         } else {
-            Self::Client(holder.client)
+            Self::Client(enrollment.client)
         }
     }
 
@@ -140,33 +140,33 @@ fn newest_keyset<'a>(records: &'a RecordSet, ledger: &'a Ledger) -> Option<&'a K
 }
 
 /// Checks that a role may make this request. The request's handler checks access to individual objects.
-pub fn may(standing: &Standing, request: &Request) -> Result<(), Failure> {
+pub fn may(role: &Standing, request: &Request) -> Result<(), Failure> {
     use Standing::{Admin, Client, Guest, Orchestrator, Person, Reader, Unauthenticated};
-    if let Some(why) = standing.refusal() {
-        return Err(Failure::denied(why));
+    if let Some(message) = role.refusal() {
+        return Err(Failure::denied(message));
     }
-    let may_view = matches!(standing, Admin(_) | Person(Role::Viewer | Role::Operator));
-    let may_run = matches!(standing, Admin(_) | Person(Role::Operator));
-    let is_owner = matches!(standing, Person(Role::Owner(_)));
-    let (allowed, whom) = match request {
+    let may_view = matches!(role, Admin(_) | Person(Role::Viewer | Role::Operator));
+    let may_run = matches!(role, Admin(_) | Person(Role::Operator));
+    let is_owner = matches!(role, Person(Role::Owner(_)));
+    let (is_allowed, allowed_callers) = match request {
         // `Adopt` carries its own proof of authorization.
         Request::Hello(_) | Request::Adopt(_) | Request::GetVersions(_) | Request::GetReferral(_) => (true, "anyone"),
         // A client that lost the answer asks again.
-        Request::Redeem(_) => (matches!(standing, Unauthenticated | Client(_)), "enrolling clients"),
+        Request::Redeem(_) => (matches!(role, Unauthenticated | Client(_)), "enrolling clients"),
         Request::FindClient(_) | Request::ReplaceKeys(_) => {
-            (matches!(standing, Unauthenticated | Client(_)), "holders of a recovery kit")
+            (matches!(role, Unauthenticated | Client(_)), "holders of a recovery kit")
         }
-        Request::FindByToken(_) => (matches!(standing, Unauthenticated | Client(_)), "holders of a recovery token"),
-        Request::AdmitReader(_) => (matches!(standing, Unauthenticated | Reader(_)), "holders of a kit or a token"),
+        Request::FindByToken(_) => (matches!(role, Unauthenticated | Client(_)), "holders of a recovery token"),
+        Request::AdmitReader(_) => (matches!(role, Unauthenticated | Reader(_)), "holders of a kit or a token"),
         Request::Configure(_)
         | Request::MintGets(_)
         | Request::MintCopyGets(_)
         | Request::ListCopySegments(_)
         | Request::GetView(_)
-        | Request::GetSecrets(_) => (matches!(standing, Client(_) | Guest(_) | Reader(_)), "enrolled clients"),
-        Request::ListShares(_) => (matches!(standing, Client(_) | Guest(_)), "enrolled clients"),
-        Request::PutShare(_) => (matches!(standing, Client(_) | Admin(_)), "enrolled clients and admins"),
-        Request::ReadReplica(read) if matches!(standing, Client(_)) => return may(standing, &read.query.request()),
+        | Request::GetSecrets(_) => (matches!(role, Client(_) | Guest(_) | Reader(_)), "enrolled clients"),
+        Request::ListShares(_) => (matches!(role, Client(_) | Guest(_)), "enrolled clients"),
+        Request::PutShare(_) => (matches!(role, Client(_) | Admin(_)), "enrolled clients and admins"),
+        Request::ReadReplica(read) if matches!(role, Client(_)) => return may(role, &read.query.request()),
         // The access of a guest or a reader may have ended in a log entry that the replica lacks.
         Request::ReadReplica(_) => (false, "enrolled clients"),
         Request::GetEnrollmentSecret(_)
@@ -182,40 +182,37 @@ pub fn may(standing: &Standing, request: &Request) -> Result<(), Failure> {
         | Request::Separate(_)
         | Request::StoreKeeperKey(_)
         | Request::DepositKeyRing(_)
-        | Request::RecordRuns(_) => (matches!(standing, Client(_)), "enrolled clients"),
+        | Request::RecordRuns(_) => (matches!(role, Client(_)), "enrolled clients"),
         Request::ListAttests(_) => {
-            (may_view || matches!(standing, Client(_) | Reader(_)), "clients, admins, operators and viewers")
+            (may_view || matches!(role, Client(_) | Reader(_)), "clients, admins, operators and viewers")
         }
-        Request::ListSnapshots(list) => (may_list(standing, list), "that client and admins"),
+        Request::ListSnapshots(list) => (may_list(role, list), "that client and admins"),
         Request::ReviewSnapshots(review) => {
             // Evaluating retention reads from the storage, so a client may not request it.
-            let is_own =
-                [Client(review.client), Reader(review.client)].contains(standing) && review.retention.is_none();
-            let owns = *standing == Person(Role::Owner(review.client));
+            let is_own = [Client(review.client), Reader(review.client)].contains(role) && review.retention.is_none();
+            let owns = *role == Person(Role::Owner(review.client));
             (may_view || is_own || owns, "that client, its owner and admins")
         }
         // Malware can obtain a machine's key, so that key may never forget snapshots.
-        Request::MarkSnapshots(_) => (matches!(standing, Admin(_)) || is_owner, "admins and the machine's owner"),
+        Request::MarkSnapshots(_) => (matches!(role, Admin(_)) || is_owner, "admins and the machine's owner"),
         // A client, like an owner, is shown only itself.
-        Request::ListClients(_) if matches!(standing, Client(_)) => (true, "enrolled clients"),
+        Request::ListClients(_) if matches!(role, Client(_)) => (true, "enrolled clients"),
         Request::ListClients(_) | Request::ListOrders(_) => (may_view || is_owner, "admins and people with a role"),
         Request::GetRecords(_) => {
-            (matches!(standing, Admin(_) | Orchestrator(_) | Person(_)), "admins and people with a role")
+            (matches!(role, Admin(_) | Orchestrator(_) | Person(_)), "admins and people with a role")
         }
         Request::PutOrder(_) => (may_run || is_owner, "admins, operators and owners"),
-        Request::RunCopy(run) if run.request.prune => (matches!(standing, Admin(_)), "admins"),
+        Request::RunCopy(run) if run.request.prune => (matches!(role, Admin(_)), "admins"),
         Request::TestAlert(_) | Request::RunCopy(_) => (may_run, "admins and operators"),
         // Every orchestrator runs the cluster's health checks.
-        Request::Status(_) | Request::Inspect(_) | Request::GetDiagnostics(_)
-            if matches!(standing, Orchestrator(_)) =>
-        {
+        Request::Status(_) | Request::Inspect(_) | Request::GetDiagnostics(_) if matches!(role, Orchestrator(_)) => {
             (true, "orchestrators")
         }
         Request::ReportProgress(_) | Request::ReportRestores(_) => {
-            (matches!(standing, Client(_) | Orchestrator(_)), "enrolled clients")
+            (matches!(role, Client(_) | Orchestrator(_)), "enrolled clients")
         }
         Request::ListRuns(list) => {
-            (may_view || *standing == Person(Role::Owner(list.client)), "its owner, admins, operators and viewers")
+            (may_view || *role == Person(Role::Owner(list.client)), "its owner, admins, operators and viewers")
         }
         Request::Status(_)
         | Request::ListTokens(_)
@@ -239,9 +236,9 @@ pub fn may(standing: &Standing, request: &Request) -> Result<(), Failure> {
         | Request::ListTenures(_)
         | Request::OrderPrune(_)
         | Request::TestLocks(_)
-        | Request::Rotate(_) => (matches!(standing, Admin(_)), "admins"),
+        | Request::Rotate(_) => (matches!(role, Admin(_)), "admins"),
         Request::PutEnrollmentSecret(_) | Request::Moved(_) => {
-            (matches!(standing, Admin(_) | Orchestrator(_)), "admins and orchestrators")
+            (matches!(role, Admin(_) | Orchestrator(_)), "admins and orchestrators")
         }
         Request::Raft(_)
         | Request::Propose(_)
@@ -252,12 +249,16 @@ pub fn may(standing: &Standing, request: &Request) -> Result<(), Failure> {
         | Request::GetPromise(_)
         | Request::GetAcknowledgements(_)
         | Request::ProbeStorages(_)
-        | Request::TakeOver(_) => (matches!(standing, Orchestrator(_)), "orchestrators"),
+        | Request::TakeOver(_) => (matches!(role, Orchestrator(_)), "orchestrators"),
     };
-    if allowed {
+    if is_allowed {
         return Ok(());
     }
-    Err(Failure::denied(format!("only {whom} can {}, and your key is {}", purpose(request), standing.description())))
+    Err(Failure::denied(format!(
+        "only {allowed_callers} can {}, and your key is {}",
+        purpose(request),
+        role.description()
+    )))
 }
 
 /// Completes "only admins can ..." for the requests that people's commands make.
@@ -291,8 +292,8 @@ fn purpose(request: &Request) -> &'static str {
 
 /// Whether a role may list these snapshots. A client, a guest or a reader may list without naming a client. A client or
 /// an owner may name only that machine, and admins, operators and viewers any.
-fn may_list(standing: &Standing, list: &ListSnapshots) -> bool {
-    match (standing, list.client) {
+fn may_list(role: &Standing, list: &ListSnapshots) -> bool {
+    match (role, list.client) {
         (Standing::Client(_) | Standing::Guest(_) | Standing::Reader(_), None) => true,
         (Standing::Client(own) | Standing::Person(Role::Owner(own)), Some(client)) => *own == client,
         (Standing::Admin(_) | Standing::Person(Role::Viewer | Role::Operator), _) => true,
@@ -301,8 +302,8 @@ fn may_list(standing: &Standing, list: &ListSnapshots) -> bool {
 }
 
 /// Whether a role may list the records of a subject. Only admins and orchestrators see secrets, even encrypted ones.
-pub fn may_see(standing: &Standing, subject: &Subject) -> bool {
-    match (standing, subject) {
+pub fn may_see(role: &Standing, subject: &Subject) -> bool {
+    match (role, subject) {
         (Standing::Admin(_) | Standing::Orchestrator(_), _) | (_, Subject::Keyset | Subject::Address(_)) => true,
         (Standing::Person(Role::Viewer | Role::Operator), _) => matches!(
             subject,

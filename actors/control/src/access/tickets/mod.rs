@@ -36,11 +36,11 @@ pub fn may_put(ledger: &Ledger, client: &ClientId, request: &MintPuts) -> Result
 pub fn may_get(ledger: &Ledger, client: &ClientId, request: &MintGets) -> Result<(), Failure> {
     check_count(request.objects.len())?;
     let enrollment = enrollment(ledger, client)?;
-    let was_own = |key: &ObjectKey| match key.prefix {
-        ObjectPrefix::Snapshot(whose) => ledger.inherits_object(client, &whose, &key.name),
+    let is_inherited = |key: &ObjectKey| match key.prefix {
+        ObjectPrefix::Snapshot(owner) => ledger.inherits_object(client, &owner, &key.name),
         _ => false,
     };
-    match request.objects.iter().find(|key| !is_own(enrollment, key.prefix) && !was_own(key)) {
+    match request.objects.iter().find(|key| !is_own(enrollment, key.prefix) && !is_inherited(key)) {
         None => Ok(()),
         Some(key) => Err(Failure::denied(format!("{key} belongs to another client or domain"))),
     }
@@ -77,14 +77,14 @@ fn check_put(enrollment: &Enrollment, lease: &OpenLease, object: &PutRequest) ->
     if key.name.lease != lease.id {
         return Err(Failure::denied(format!("{key} does not belong to lease {}", lease.id)));
     }
-    let most = match key.prefix {
+    let len_max = match key.prefix {
         ObjectPrefix::Snapshot(_) => limits::COMMIT_BYTES_MAX,
         _ => limits::OBJECT_BYTES_MAX,
     };
     // A ticket of length 0 would let some storages honour headers that were not signed.
-    if !(1..=most as u64).contains(len) {
+    if !(1..=len_max as u64).contains(len) {
         return Err(Failure::invalid(format!(
-            "{key} has {len} bytes, but an object of this kind must have 1 to {most}"
+            "{key} has {len} bytes, but an object of this kind must have 1 to {len_max}"
         )));
     }
     Ok(())

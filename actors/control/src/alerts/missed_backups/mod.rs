@@ -88,37 +88,37 @@ pub fn is_paused_by_admin(
         return false;
     }
     let Ok(selection) = Selection::of(records, enrollment) else { return false };
-    let is_about_pause = |kept: &&KeptOrder| matches!(kept.order.task, Task::Pause(_) | Task::Resume);
+    let is_about_pause = |stored: &&KeptOrder| matches!(stored.order.task, Task::Pause(_) | Task::Resume);
     let mut orders: Vec<&KeptOrder> = ledger.orders().filter(is_about_pause).collect();
-    orders.retain(|kept| kept.is_for(enrollment, &selection.member));
-    orders.sort_by_key(|kept| kept.order.given);
+    orders.retain(|stored| stored.is_for(enrollment, &selection.member));
+    orders.sort_by_key(|stored| stored.order.given);
 
-    let resumed = orders.pop_if(|kept| kept.order.task == Task::Resume);
+    let resumed = orders.pop_if(|stored| stored.order.task == Task::Resume);
     let Some(pause) = orders.last() else { return false };
     let Task::Pause(until) = pause.order.task else { return false };
-    let reported = health.report.as_ref().and_then(|(_, report)| report.paused);
-    let end = match resumed {
+    let reported_pause_end = health.report.as_ref().and_then(|(_, report)| report.paused);
+    let pause_end = match resumed {
         Some(resumed) => until.min(resumed.order.given),
-        None if reported >= Some(until) => until,
+        None if reported_pause_end >= Some(until) => until,
         // The machine has not received the order, or its owner has ended the pause.
         None => return false,
     };
-    now < end.plus_secs(CATCH_UP_SECS) && is_signed_by_admin(records, pause)
+    now < pause_end.plus_secs(CATCH_UP_SECS) && is_signed_by_admin(records, pause)
 }
 
 /// Checks the signature again, because a follower's ledger may come from a leader that lies.
-fn is_signed_by_admin(records: &RecordSet, kept: &KeptOrder) -> bool {
+fn is_signed_by_admin(records: &RecordSet, stored: &KeptOrder) -> bool {
     let Some((_, keyset)) = records.keyset() else { return false };
-    let Ok(record) = records.open(kept.record.clone()) else { return false };
-    let is_same_order = matches!(record.payload(), Payload::Order(order) if *order == kept.order);
+    let Ok(record) = records.open(stored.record.clone()) else { return false };
+    let is_same_order = matches!(record.payload(), Payload::Order(order) if *order == stored.order);
     is_same_order && keyset.admins.iter().any(|admin| admin.key == *record.author())
 }
 
 /// Whether all late jobs of a machine have only just turned late.
-fn is_newly_late(health: &Health, joined: UnixMillis, now: UnixMillis) -> bool {
+fn is_newly_late(health: &Health, enrolled_at: UnixMillis, now: UnixMillis) -> bool {
     let is_new = |newest: Option<UnixMillis>, overdue_secs: Option<u64>| {
         let Some(overdue_secs) = overdue_secs else { return false };
-        let late_from = newest.unwrap_or(joined).plus_secs(overdue_secs);
+        let late_from = newest.unwrap_or(enrolled_at).plus_secs(overdue_secs);
         let gather_secs = GATHER_SECS_MAX.min(overdue_secs / GATHER_DIVISOR);
         (late_from..late_from.plus_secs(gather_secs)).contains(&now)
     };
@@ -137,14 +137,14 @@ pub fn select(
     conditions: Vec<(Condition, Opening)>,
     now: UnixMillis,
 ) -> Vec<Condition> {
-    let open: BTreeMap<_, _> = ledger.alerts(None).filter(|(_, alert)| alert.over.is_none()).collect();
+    let open_alerts: BTreeMap<_, _> = ledger.alerts(None).filter(|(_, alert)| alert.over.is_none()).collect();
     let mut selected = Vec::new();
     let mut waiting = Vec::new();
     let mut is_lateness_sent = false;
-    for (condition, opening) in conditions {
-        let alert = open.get(&condition.key());
+    for (condition, timing) in conditions {
+        let alert = open_alerts.get(&condition.key());
         let is_new_lateness = condition.issue.kind == IssueKind::Late && alert.is_none();
-        match opening {
+        match timing {
             Opening::Withheld if is_missed_backup(&condition.issue.kind) => {
                 selected.extend(alert.map(|alert| alert.condition.clone()));
             }

@@ -53,7 +53,7 @@ impl Dates {
 pub fn sorted(mut commits: Vec<SnapshotRecord>, dates: &Dates) -> Vec<SnapshotRecord> {
     commits.sort_by_key(|commit| commit.commit.lease);
     let times = dates.plausible_dates(&commits);
-    let repeated = repeated_numbers(&commits);
+    let repeated_sequences = repeated_numbers(&commits);
     let mut by_date: Vec<usize> = (0..commits.len()).collect();
     // A rebuild raises the incarnation, so that leases stay in order.
     by_date.sort_by_key(|index| (commits[*index].commit.lease.incarnation, times[*index]));
@@ -62,7 +62,7 @@ pub fn sorted(mut commits: Vec<SnapshotRecord>, dates: &Dates) -> Vec<SnapshotRe
     let mut sorted = Vec::new();
     for run in reordered_runs(&by_date) {
         let dated: Vec<&SnapshotRecord> = by_date[run.clone()].iter().map(|index| &commits[*index]).collect();
-        let is_fork = dated.iter().any(|commit| repeated.contains(&commit.commit.sequence));
+        let is_fork = dated.iter().any(|commit| repeated_sequences.contains(&commit.commit.sequence));
         // A fork repeats no number if the start of the lost history was pruned, so cluster times are evidence too.
         let has_cluster_time = dated.iter().all(|commit| dates.granted.contains_key(&commit.id));
         if (is_fork || has_cluster_time) && follows_predecessors(&dated) {

@@ -27,34 +27,34 @@ pub enum CommitState {
 /// The skipped commits to read next. Repeat the call with their results until it returns none.
 pub fn commits_to_read(commits: &BTreeMap<ObjectName, CommitState>) -> Vec<ObjectName> {
     let mut wanted = Vec::new();
-    let mut between: Vec<ObjectName> = Vec::new();
-    let mut previous = 0;
+    let mut skipped_between: Vec<ObjectName> = Vec::new();
+    let mut previous_sequence = 0;
     let mut is_previous_unpurged = false;
     for (name, state) in commits {
         let CommitState::Read { sequence, is_purged } = *state else {
-            between.push(*name);
+            skipped_between.push(*name);
             continue;
         };
-        let Some(distance) = sequence.checked_sub(previous) else {
+        let Some(distance) = sequence.checked_sub(previous_sequence) else {
             // After a rebuild or a rollback, any commit may decide about the order of the others.
             let skipped = commits.iter().filter(|(_, state)| **state == CommitState::Skipped);
             return skipped.map(|(name, _)| *name).collect();
         };
         let expected = distance.saturating_sub(1);
-        let count = between.len() as u64;
+        let count = skipped_between.len() as u64;
         if count < expected {
             // A binary search finds the numbers of the lost commits.
-            wanted.extend(between.get(between.len() / 2));
+            wanted.extend(skipped_between.get(skipped_between.len() / 2));
         } else if count > expected && is_previous_unpurged {
             // There is a commit too many, so one was abandoned. The next commit shows whether it is the previous one,
             // which would otherwise be listed as a snapshot.
-            wanted.extend(between.first());
+            wanted.extend(skipped_between.first());
         }
-        between.clear();
-        previous = sequence;
+        skipped_between.clear();
+        previous_sequence = sequence;
         is_previous_unpurged = !is_purged;
     }
-    wanted.extend(between.last());
+    wanted.extend(skipped_between.last());
     wanted
 }
 
@@ -76,22 +76,22 @@ impl Chain {
 /// The sequence numbers that the skipped commits account for. Both lists are sorted by object name.
 fn skipped_numbers(commits: &[SnapshotRecord], mut skipped: &[ObjectName]) -> Vec<u64> {
     let mut numbers = Vec::new();
-    let mut previous = 0;
+    let mut previous_sequence = 0;
     for commit in commits.iter().map(|commit| &commit.commit) {
         let (between, later) = skipped.split_at(skipped.partition_point(|name| *name < commit.object));
         let count = between.len() as u64;
-        let expected = commit.sequence.saturating_sub(previous).saturating_sub(1);
+        let expected = commit.sequence.saturating_sub(previous_sequence).saturating_sub(1);
         if count >= expected {
             // The id of the predecessor is signed, so an abandoned commit cannot stand in for that one.
             let has_predecessor = between.iter().any(|name| commit.previous == Some(SnapshotId(name.hash.0)));
-            let found = if has_predecessor { expected } else { expected.saturating_sub(1) };
-            numbers.extend((1..=found).map(|step| previous + step));
+            let explained = if has_predecessor { expected } else { expected.saturating_sub(1) };
+            numbers.extend((1..=explained).map(|step| previous_sequence + step));
         }
         if count > expected {
             // The previous commit may have been abandoned, and its retry skipped.
-            numbers.push(previous);
+            numbers.push(previous_sequence);
         }
-        previous = commit.sequence;
+        previous_sequence = commit.sequence;
         skipped = later;
     }
     numbers

@@ -70,31 +70,31 @@ pub struct Expected<'a> {
 }
 
 /// Checks that a commit object matches the caller and the claims in its request. The error names the first difference.
-pub fn agree(expected: Expected<'_>, read: &ReadCommit) -> Result<(), Failure> {
+pub fn agree(expected: Expected<'_>, stored: &ReadCommit) -> Result<(), Failure> {
     let Expected { client, repository, claimed } = expected;
     let name = claimed.object;
-    if read.hash != name.hash {
+    if stored.hash != name.hash {
         return Err(Failure::corrupt(format!(
             "the commit object {name} is damaged in storage: its SHA-256 is {}; commit again",
-            read.hash
+            stored.hash
         )));
     }
-    if read.client != *client {
+    if stored.client != *client {
         return Err(Failure::denied(format!("the commit object {name} belongs to another client")));
     }
     let comparisons = [
-        ("repository", read.repository == *repository),
-        ("lease", read.lease == claimed.lease && name.lease == claimed.lease),
-        ("sequence number", read.sequence == claimed.sequence),
-        ("previous commit", read.previous == claimed.previous),
-        ("series", read.series == claimed.series),
-        ("completeness", read.complete == claimed.complete),
-        ("index segments", read.segments.as_ref().is_none_or(|segments| *segments == claimed.segments)),
+        ("repository", stored.repository == *repository),
+        ("lease", stored.lease == claimed.lease && name.lease == claimed.lease),
+        ("sequence number", stored.sequence == claimed.sequence),
+        ("previous commit", stored.previous == claimed.previous),
+        ("series", stored.series == claimed.series),
+        ("completeness", stored.complete == claimed.complete),
+        ("index segments", stored.segments.as_ref().is_none_or(|segments| *segments == claimed.segments)),
     ];
     match comparisons.into_iter().find(|(_, same)| !same) {
         None => Ok(()),
-        Some((what, _)) => {
-            Err(Failure::invalid(format!("the commit object {name} does not match the request in its {what}")))
+        Some((field, _)) => {
+            Err(Failure::invalid(format!("the commit object {name} does not match the request in its {field}")))
         }
     }
 }

@@ -21,8 +21,8 @@ impl JobCase<'_> {
             return self.late(self.protection, overdue).or_else(|| self.unscheduled(ledger, overdue));
         }
         let issue = self.late(self.scheduled.unwrap_or(self.protection), overdue)?;
-        let limit = UnixMillis(self.machine.now.0.saturating_sub(overdue.as_secs().saturating_mul(1000)));
-        (!self.was_added_after((records, ledger), limit)).then_some(issue)
+        let late_before = UnixMillis(self.machine.now.0.saturating_sub(overdue.as_secs().saturating_mul(1000)));
+        (!self.was_added_after((records, ledger), late_before)).then_some(issue)
     }
 
     /// The issue of a job in which the backups of some sources have stopped, while those of others keep it on time. A
@@ -45,11 +45,11 @@ impl JobCase<'_> {
 
     /// The issue of a job whose newest snapshot is older than `overdue`. Without one, the age counts from the
     /// enrollment.
-    fn late(&self, protection: Protection, overdue: Duration) -> Option<HealthIssue> {
-        let joined = self.machine.joined;
+    fn late(&self, restorable: Protection, overdue: Duration) -> Option<HealthIssue> {
+        let enrolled_at = self.machine.joined;
         // An import does not show that the machine backs up, so it can make it late but cannot end that.
-        let Protection { newest, newest_own, .. } = protection;
-        let since = newest.unwrap_or(joined).min(newest_own.unwrap_or(joined));
+        let Protection { newest, newest_own, .. } = restorable;
+        let since = newest.unwrap_or(enrolled_at).min(newest_own.unwrap_or(enrolled_at));
         if self.machine.now <= since.plus_secs(overdue.as_secs()) {
             return None;
         }
@@ -57,7 +57,7 @@ impl JobCase<'_> {
         let start = match newest_own.or(newest.filter(|imported| *imported == since)) {
             Some(newest) => Since::Backup(newest),
             None if !self.terms.name.is_main() => Since::Never,
-            None => Since::Enrollment(joined),
+            None => Since::Enrollment(enrolled_at),
         };
         Some(backups::late(&self.machine.word(), start, overdue, newest > Some(since), self.delay()))
     }

@@ -68,46 +68,46 @@ impl Case<'_> {
     /// Judges each job, and sums them up.
     pub(super) fn judge_jobs(&self, (records, ledger): (&RecordSet, &Ledger), held: &HeldSnapshots) -> Judged {
         let reports = self.report.map(|report| report.jobs()).unwrap_or_default();
-        let mut judged = Judged::default();
+        let mut summary = Judged::default();
         let mut by_kind = BTreeMap::<IssueKind, Vec<(Option<&JobName>, HealthIssue)>>::new();
         let mut is_led_by_main = false;
         let mut is_any_on_time = false;
-        for terms in &self.terms.jobs {
-            let job = JobCase::new(self, terms, &reports, ledger);
+        for policy in &self.terms.jobs {
+            let job = JobCase::new(self, policy, &reports, ledger);
             let lateness = job.lateness((records, ledger));
             let is_overdue = lateness.is_some();
-            let protection = match job.scheduled {
-                Some(scheduled) if is_overdue || !terms.name.is_main() => scheduled,
+            let restorable = match job.scheduled {
+                Some(scheduled) if is_overdue || !policy.name.is_main() => scheduled,
                 _ => job.protection,
             };
-            let own_holds = held.of_job(terms.name.id());
-            let before_failures = job.last_backup_before_failures(ledger, protection.newest);
+            let own_holds = held.of_job(policy.name.id());
+            let before_failures = job.last_backup_before_failures(ledger, restorable.newest);
             let mut issues = Vec::from_iter(lateness.or_else(|| job.stopped_series(ledger)));
             issues.extend(job.last_run());
             issues.extend(job.torn_files());
             issues.extend(self.holds((records, ledger), &own_holds));
 
-            judged.is_behind |= job.protection.is_behind;
-            is_any_on_time |= terms.overdue.is_some() && !is_overdue;
+            summary.is_behind |= job.protection.is_behind;
+            is_any_on_time |= policy.overdue.is_some() && !is_overdue;
             // The machine as a whole shows the times of `main` if that is in use, and otherwise the newest of any job.
-            let is_in_use = terms.overdue.is_some() || !terms.is_manual() || protection.newest.is_some();
-            if terms.name.is_main() && is_in_use {
+            let is_in_use = policy.overdue.is_some() || !policy.is_manual() || restorable.newest.is_some();
+            if policy.name.is_main() && is_in_use {
                 is_led_by_main = true;
-                judged.leading = protection;
-                judged.before_failures = before_failures;
-                judged.overdue = terms.overdue;
+                summary.leading = restorable;
+                summary.before_failures = before_failures;
+                summary.overdue = policy.overdue;
             } else if !is_led_by_main {
-                judged.leading = std::cmp::max_by_key(judged.leading, protection, |protection| protection.newest);
-                judged.before_failures = judged.before_failures.max(before_failures);
-                judged.overdue = judged.overdue.max(terms.overdue);
+                summary.leading = std::cmp::max_by_key(summary.leading, restorable, |restorable| restorable.newest);
+                summary.before_failures = summary.before_failures.max(before_failures);
+                summary.overdue = summary.overdue.max(policy.overdue);
             }
             if self.terms.has_named_jobs() {
-                let before_loss = own_holds.last_good(ledger, protection.newest);
-                let last_good = before_failures.min(before_loss.or(protection.newest));
-                judged.named.push(job.health(protection.newest, last_good, &issues));
+                let before_loss = own_holds.last_good(ledger, restorable.newest);
+                let last_good = before_failures.min(before_loss.or(restorable.newest));
+                summary.named.push(job.health(restorable.newest, last_good, &issues));
             }
             for issue in issues {
-                by_kind.entry(issue.kind.clone()).or_default().push((Some(&terms.name), issue));
+                by_kind.entry(issue.kind.clone()).or_default().push((Some(&policy.name), issue));
             }
         }
         // A job that does not run can have holds too, as `main` does if it is off and paths are backed up by hand.
@@ -118,9 +118,9 @@ impl Case<'_> {
                 by_kind.entry(issue.kind.clone()).or_default().push((None, issue));
             }
         }
-        judged.is_all_late = by_kind.contains_key(&IssueKind::Late) && !is_any_on_time;
-        judged.issues = by_kind.into_values().filter_map(|of_kind| self.merge(of_kind)).collect();
-        judged
+        summary.is_all_late = by_kind.contains_key(&IssueKind::Late) && !is_any_on_time;
+        summary.issues = by_kind.into_values().filter_map(|of_kind| self.merge(of_kind)).collect();
+        summary
     }
 
     /// Makes one issue of those of one kind. It describes the worst, and names the other jobs.
@@ -143,51 +143,51 @@ impl Case<'_> {
 
 impl<'a> JobCase<'a> {
     /// Gathers the inputs of a job's health checks from the client's report and the ledger.
-    fn new(machine: &'a Case<'a>, terms: &'a JobTerms, reports: &[JobReport], ledger: &Ledger) -> Self {
+    fn new(machine: &'a Case<'a>, policy: &'a JobTerms, reports: &[JobReport], ledger: &Ledger) -> Self {
         let client = &machine.enrollment.client;
-        let id = terms.name.id();
+        let id = policy.name.id();
         let reported = reports.iter().find(|report| report.job == id).copied();
-        let runs = reported.unwrap_or_default();
+        let job_report = reported.unwrap_or_default();
         // Under a manual schedule, backups of any paths are the job's runs.
-        let series = runs.series.filter(|series| series.job() == id && !terms.is_manual());
+        let series = job_report.series.filter(|series| series.job() == id && !policy.is_manual());
         let mut job = Self {
             machine,
-            terms,
-            runs,
+            terms: policy,
+            runs: job_report,
             protection: ledger.protection_by(client, |series| series.job() == id),
             scheduled: series.map(|scheduled| ledger.protection_by(client, |series| *series == scheduled)),
             has_recovered: false,
-            failing: runs.failing_since,
+            failing: job_report.failing_since,
             is_running: ledger.leases(client).any(|lease| lease.series.job() == id),
         };
 
         // All releases report `main` in the report's own fields.
-        if terms.name.is_main()
-            && let Some(known) = ledger.reported(client)
+        if policy.name.is_main()
+            && let Some(stored) = ledger.reported(client)
         {
-            let report = &known.report;
+            let report = &stored.report;
             job.runs.backup = report.backup;
             job.runs.next_run = report.next_run;
             job.runs.waits = report.waits;
             job.runs.torn_files = report.torn_files().by_policy;
-            job.failing = known.failing.map(|since| ledger.corrected(since));
+            job.failing = stored.failing.map(|since| ledger.corrected(since));
 
             let newest = ledger.newest_of_main(client);
-            let has_later_snapshot = newest.map(|newest| newest.id) != known.newest;
+            let has_later_snapshot = newest.map(|newest| newest.id) != stored.newest;
             let has_agent = reported.is_some() && report.next_run.is_some();
             // A later snapshot ends a failure only if it is in the scheduled series. If that is unknown, any snapshot
             // does, unless an agent has reported the job and announced its next run.
-            let is_own = match series {
+            let is_in_scheduled_series = match series {
                 Some(series) => newest.is_some_and(|newest| newest.commit.series == series),
                 None => !has_agent,
             };
-            job.has_recovered = has_later_snapshot && is_own && !job.has_failed_by_policy();
+            job.has_recovered = has_later_snapshot && is_in_scheduled_series && !job.has_failed_by_policy();
         }
         job
     }
 
-    /// Whether a job with a next run has failed for a cause in `OF_POLICY`, or has missed most of its files. A later
-    /// backup of named paths does not show that such a failure is over.
+    /// Whether a job with a next run has failed for a cause in `POLICY_FAILURE_CAUSES`, or has missed most of its
+    /// files. A later backup of named paths does not show that such a failure is over.
     fn has_failed_by_policy(&self) -> bool {
         let Some(run) = self.runs.backup else { return false };
         if self.runs.next_run.is_none() {

@@ -27,9 +27,9 @@ const OLD_AFTER_SECS: u64 = 30 * 86_400;
 pub fn without_texts(health: Health) -> Health {
     let before_change: Option<UnixMillis> = health.more.read("health", BEFORE_CHANGE).ok().flatten();
     let before_failures: Option<EarlierGood> = health.more.read("health", BEFORE_FAILURES).ok().flatten();
-    let bare = |issue| HealthIssue { text: String::new(), advice: String::new(), ..issue };
+    let without_text = |issue| HealthIssue { text: String::new(), advice: String::new(), ..issue };
     let jobs = health.jobs();
-    let issues = health.issues.into_iter().map(bare).collect();
+    let issues = health.issues.into_iter().map(without_text).collect();
     let mut health = Health { issues, tags: Vec::new(), more: Default::default(), ..health }.with_jobs(&jobs);
     if let Some(at) = before_change {
         health.more.set(BEFORE_CHANGE, &at);
@@ -251,15 +251,15 @@ fn add_later_runs(health: &mut Health, assessment: Option<&Assessment>, status: 
 /// Adds the issues of the named jobs, which a backup of `main` does not end.
 fn add_issues_of_jobs(health: &mut Health, status: &Status) {
     for issue in status.jobs().into_iter().filter(|job| !job.name.is_main()).flat_map(|job| job.issues) {
-        if health.issues.iter().all(|known| known.kind != issue.kind) {
+        if health.issues.iter().all(|existing| existing.kind != issue.kind) {
             health.issues.push(issue);
         }
     }
 }
 
-/// Applies the machine's own record of a job to the orchestrators' last answer about it, which was given at `answered`.
-/// `own` has the start of the last complete run as its `newest`.
-pub fn with_later_runs(mut job: JobHealth, own: &JobHealth, answered: UnixMillis, now: UnixMillis) -> JobHealth {
+/// Applies the machine's own record of a job to the orchestrators' last answer about it, which was given at
+/// `answered_at`. `own` has the start of the last complete run as its `newest`.
+pub fn with_later_runs(mut job: JobHealth, own: &JobHealth, answered_at: UnixMillis, now: UnixMillis) -> JobHealth {
     let mut health = Health { issues: std::mem::take(&mut job.issues), ..Health::default() };
     if own.backup != job.backup && own.backup.is_some() {
         let has_completed_since = own.newest > job.backup.map(|run| run.at) && own.newest <= Some(now);
@@ -278,7 +278,7 @@ pub fn with_later_runs(mut job: JobHealth, own: &JobHealth, answered: UnixMillis
     }
     // Lateness that began before the answer is in the answer.
     let late_from = job.newest.zip(job.overdue_secs).map(|(newest, limit)| newest.plus_secs(limit));
-    if late_from.is_some_and(|from| answered < from && from < now) {
+    if late_from.is_some_and(|from| answered_at < from && from < now) {
         add(&mut health, Some(IssueKind::Late));
     }
     JobHealth { next_run: own.next_run, waits: own.waits, issues: health.issues, ..job }

@@ -160,7 +160,8 @@ impl MachineVerdict {
         let has = |kind: IssueKind| health.issues.iter().any(|issue| issue.kind == kind);
         let stops_backups =
             |issue: &HealthIssue| issue.severity == Severity::Critical && describe(issue.kind.clone()).stops_backups;
-        let mut serious: Vec<&HealthIssue> = health.issues.iter().filter(|it| it.severity > Severity::Info).collect();
+        let mut serious: Vec<&HealthIssue> =
+            health.issues.iter().filter(|issue| issue.severity > Severity::Info).collect();
         serious.sort_by_key(|issue| (Reverse(issue.severity), issue.kind.clone()));
 
         let grade = match serious.first() {

@@ -56,22 +56,22 @@ pub enum Chore {
 }
 
 /// The next piece of work in one repository and domain, if any. Deferred work comes last, longest waiting first.
-pub fn next(reuse: &Reuse, trust: Trust, deferred: &Deferred, now: Duration) -> Option<Chore> {
+pub fn next(dedup: &Reuse, trust: Trust, deferred: &Deferred, now: Duration) -> Option<Chore> {
     let may_merge = |runs: &[Vec<ObjectName>]| {
         let first = runs.iter().flatten().next();
         first.is_some_and(|first| deferred.turn(Piece::Runs(*first), now) != Turn::Later)
     };
-    if let Some(merge) = merge(reuse, RUNS_PRESSING, may_merge) {
+    if let Some(merge) = merge(dedup, RUNS_PRESSING, may_merge) {
         return Some(merge);
     }
-    let lost = reuse.lost().iter().map(|(client, lease)| Piece::Lost(*client, *lease));
-    let own = reuse.own().iter().map(|(client, name)| Piece::Own(*client, *name));
+    let lost = dedup.lost().iter().map(|(client, lease)| Piece::Lost(*client, *lease));
+    let own = dedup.own().iter().map(|(client, name)| Piece::Own(*client, *name));
     let mut due = Vec::new();
     let mut retries = Vec::new();
-    for piece in lost.chain(own) {
-        match deferred.turn(piece, now) {
-            Turn::Now => due.push(piece),
-            Turn::Last(since) => retries.push((since, piece)),
+    for item in lost.chain(own) {
+        match deferred.turn(item, now) {
+            Turn::Now => due.push(item),
+            Turn::Last(since) => retries.push((since, item)),
             Turn::Later => {}
         }
         // After the loss of a published segment, every segment that was ever committed waits here.
@@ -81,25 +81,25 @@ pub fn next(reuse: &Reuse, trust: Trust, deferred: &Deferred, now: Duration) -> 
     }
     retries.sort_unstable();
     together(due, trust)
-        .or_else(|| merge(reuse, limits::RUNS_PER_CLASS_MAX, may_merge))
-        .or_else(|| together(retries.into_iter().map(|(_, piece)| piece).collect(), trust))
+        .or_else(|| merge(dedup, limits::RUNS_PER_CLASS_MAX, may_merge))
+        .or_else(|| together(retries.into_iter().map(|(_, item)| item).collect(), trust))
 }
 
 /// The due segments of members other than `client`. In an untrusting domain, they can be validated together with its
 /// own.
 pub fn of_other_members(
-    reuse: &Reuse,
+    dedup: &Reuse,
     client: &ClientId,
     deferred: &Deferred,
     now: Duration,
 ) -> Vec<(ClientId, ObjectName)> {
-    let others = reuse.own().iter().filter(|(holder, _)| holder != client);
+    let others = dedup.own().iter().filter(|(holder, _)| holder != client);
     let due = others.filter(|(holder, name)| deferred.turn(Piece::Own(*holder, *name), now) == Turn::Now);
     due.take(limits::PUBLISH_OWN_MAX).copied().collect()
 }
 
 /// The chore for the first of these pieces, and for the others of the same kind and scope. `None` if there is none.
-fn together(pieces: Vec<Piece>, trust: Trust) -> Option<Chore> {
+fn together(items: Vec<Piece>, trust: Trust) -> Option<Chore> {
     let scope_of = |client: ClientId| match trust {
         Trust::Trusting => None,
         Trust::Untrusting => Some(client),
@@ -107,13 +107,13 @@ fn together(pieces: Vec<Piece>, trust: Trust) -> Option<Chore> {
     let mut first_scope = None;
     let mut own = Vec::new();
     let mut lost = Vec::new();
-    for piece in pieces {
-        let (Piece::Own(client, _) | Piece::Lost(client, _)) = piece else { continue };
+    for item in items {
+        let (Piece::Own(client, _) | Piece::Lost(client, _)) = item else { continue };
         let scope = scope_of(client);
         if *first_scope.get_or_insert(scope) != scope {
             continue;
         }
-        match piece {
+        match item {
             Piece::Own(client, name) if lost.is_empty() => own.push((client, name)),
             Piece::Lost(client, lease) if own.is_empty() => lost.push((client, lease)),
             _ => {}
@@ -129,10 +129,10 @@ fn together(pieces: Vec<Piece>, trust: Trust) -> Option<Chore> {
 type Scope = Option<ClientId>;
 
 /// Plans a merge for the first size class that has more than `runs_max` runs, and that `may_merge` accepts.
-fn merge(reuse: &Reuse, runs_max: usize, may_merge: impl Fn(&[Vec<ObjectName>]) -> bool) -> Option<Chore> {
+fn merge(dedup: &Reuse, runs_max: usize, may_merge: impl Fn(&[Vec<ObjectName>]) -> bool) -> Option<Chore> {
     let mut runs: BTreeMap<(Scope, LeaseId), Vec<(ObjectName, Published)>> = BTreeMap::new();
     // Leave suspect segments published: readers may still find rows in them that exist nowhere else.
-    for (name, segment) in reuse.published().iter().filter(|(name, _)| !reuse.is_segment_suspect(name)) {
+    for (name, segment) in dedup.published().iter().filter(|(name, _)| !dedup.is_segment_suspect(name)) {
         runs.entry((segment.scope, segment.run)).or_default().push((*name, *segment));
     }
     let mut classes: BTreeMap<(Scope, u32), Vec<Vec<ObjectName>>> = BTreeMap::new();

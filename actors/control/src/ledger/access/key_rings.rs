@@ -40,11 +40,11 @@ const NEWER_CLIENT: &str = ". Its machine may also have enrolled after the backu
     Then it must enroll again, and the kit reads its snapshots with --from-storage in a location that has them";
 
 /// Decodes a succession and its key certificate. The caller must check who signed it.
-fn read_succession(signed: &Signed, known: &[u32]) -> Result<(Succession, KeyCertificate), Failure> {
+fn read_succession(signed: &Signed, known_extensions: &[u32]) -> Result<(Succession, KeyCertificate), Failure> {
     const WHAT: &str = "succession";
     check_len(WHAT, signed)?;
     let succession: Succession = signed.open(WHAT, sign::SUCCESSION).map_err(refused)?;
-    succession.more.understood(WHAT, known).map_err(refused)?;
+    succession.more.understood(WHAT, known_extensions).map_err(refused)?;
     let key_certificate = KeyCertificate::open(&succession.ring.key_certificate).map_err(refused)?;
     let named = (ClusterId::of_root(&key_certificate.root), key_certificate.client, key_certificate.commit);
     if named == (succession.cluster, succession.client, succession.keys.commit) {
@@ -59,12 +59,12 @@ fn check_kit(
     signed: &Signed,
     key_certificate: &KeyCertificate,
     enrollment: &Enrollment,
-    level: u8,
+    version: u8,
 ) -> Result<(), Failure> {
     if signed.author != enrollment.kit.signing {
         return Err(Failure::denied("the key replacement is not signed by this client's current recovery kit"));
     }
-    if level >= cluster_version::FLEET && !key_certificate.follows(&enrollment.kit) {
+    if version >= cluster_version::FLEET && !key_certificate.follows(&enrollment.kit) {
         return Err(Failure::denied(
             "the current recovery kit has not certified the new one: upgrade nuthatch on this machine",
         ));
@@ -104,15 +104,15 @@ impl Ledger {
         if self.cluster_version() >= cluster_version::ACCESS_AUDIT {
             self.note_escrow_change(client, custody, signed)?;
         }
-        let holder = self.enrolled_mut(&client)?;
+        let client_state = self.enrolled_mut(&client)?;
         // A kit that was saved once stays saved, whatever a later deposition says.
-        let kit_kept = custody.kit_kept || holder.custody.is_some_and(|known| known.kit_kept);
-        holder.custody = Some(Custody { kit_kept, ..custody });
+        let kit_kept = custody.kit_kept || client_state.custody.is_some_and(|existing| existing.kit_kept);
+        client_state.custody = Some(Custody { kit_kept, ..custody });
         let WrappedRing { key_certificate, ring, escrow } = ring;
-        let kept = &mut holder.tenure().ring;
+        let kept = &mut client_state.tenure().ring;
         let boxes = &mut kept.get_or_insert(WrappedRing { key_certificate, ring, escrow: Vec::new() }).escrow;
         for sealed in escrow {
-            if boxes.iter().all(|known| known.to != sealed.to) {
+            if boxes.iter().all(|existing| existing.to != sealed.to) {
                 boxes.push(sealed);
             }
         }
@@ -129,11 +129,11 @@ impl Ledger {
     /// Enrollments, and company machines that follow a new escrow key, get no audit entry. The domain's entry covers
     /// them, and a large fleet would flush the trail.
     fn note_escrow_change(&mut self, client: ClientId, custody: Custody, signed: &Signed) -> Result<(), Failure> {
-        let Some(known) = self.custody(&client) else { return Ok(()) };
+        let Some(previous) = self.custody(&client) else { return Ok(()) };
         let mut rings = self.tenures(&client).iter().filter_map(|tenure| tenure.ring.as_ref());
         let was_in_escrow = rings.any(|ring| !ring.escrow.is_empty());
-        let was_company = known.ownership == Ownership::Company;
-        let uses_new_key = custody.escrow.is_some() && custody.escrow != known.escrow;
+        let was_company = previous.ownership == Ownership::Company;
+        let uses_new_key = custody.escrow.is_some() && custody.escrow != previous.escrow;
 
         if custody.ownership == Ownership::Company {
             self.enrolled_mut(&client)?.enrollment.more.remove(Enrollment::WAS_COMPANY);
@@ -170,9 +170,10 @@ impl Ledger {
             return Err(Failure::invalid("the key ring is not encrypted to the specified escrow key"));
         }
 
-        let is_same = |known: Custody| known == Custody { kit_kept: custody.kit_kept || known.kit_kept, ..*custody };
-        let has_boxes =
-            |kept: &WrappedRing| ring.escrow.iter().all(|new| kept.escrow.iter().any(|old| old.to == new.to));
+        let is_same = |stored: Custody| stored == Custody { kit_kept: custody.kit_kept || stored.kit_kept, ..*custody };
+        let has_boxes = |stored_ring: &WrappedRing| {
+            ring.escrow.iter().all(|new| stored_ring.escrow.iter().any(|old| old.to == new.to))
+        };
         let is_known = self.custody(client).is_some_and(is_same) && self.ring(client).is_some_and(has_boxes);
         Ok((!is_known).then_some(deposition))
     }
@@ -191,8 +192,8 @@ impl Ledger {
         signed: &Signed,
         approval: Option<&SignedRecord>,
     ) -> Result<(Succession, KeyCertificate, &Enrollment), Failure> {
-        let known: &[u32] = if approval.is_some() { &[Succession::BY_TOKEN] } else { &[] };
-        let (succession, certificate) = read_succession(signed, known)?;
+        let known_extensions: &[u32] = if approval.is_some() { &[Succession::BY_TOKEN] } else { &[] };
+        let (succession, certificate) = read_succession(signed, known_extensions)?;
         let enrollment = if succession.cluster == self.cluster { self.enrollment(&succession.client) } else { None };
         let enrollment =
             enrollment.ok_or_else(|| Failure::denied("the key replacement is not for a client of this cluster"))?;
@@ -238,24 +239,27 @@ impl Ledger {
         }
 
         let recovered = (self.cluster_version() >= cluster_version::RETENTION).then(|| self.cluster_time());
-        let holder = self.enrolled_mut(&client)?;
-        holder.holds.recovered = recovered;
-        let new_kit = certificate.kit != holder.tenure().kit;
-        holder.enrollment.keys = keys;
-        holder.enrollment.kit = certificate.kit;
-        holder.enrollment.certificate_number = certificate.number;
-        holder.tenure().ring = Some(ring);
+        let client_state = self.enrolled_mut(&client)?;
+        client_state.holds.recovered = recovered;
+        let new_kit = certificate.kit != client_state.tenure().kit;
+        client_state.enrollment.keys = keys;
+        client_state.enrollment.kit = certificate.kit;
+        client_state.enrollment.certificate_number = certificate.number;
+        client_state.tenure().ring = Some(ring);
         if let Some(terms) = approval {
-            holder.approvals.insert(certificate.number, terms.clone());
+            client_state.approvals.insert(certificate.number, terms.clone());
         }
         // Assume no escrow until the new machine reports its own custody state.
-        holder.custody =
-            holder.custody.map(|known| Custody { kit_kept: known.kit_kept && !new_kit, escrow: None, ..known });
-        holder.machines = Default::default();
+        client_state.custody = client_state.custody.map(|custody| Custody {
+            kit_kept: custody.kit_kept && !new_kit,
+            escrow: None,
+            ..custody
+        });
+        client_state.machines = Default::default();
 
-        let closed: Vec<_> = holder.chains.values_mut().filter_map(|chain| chain.close()).collect();
-        let enrollment = holder.enrollment.clone();
-        for lease in closed.iter() {
+        let closed_leases: Vec<_> = client_state.chains.values_mut().filter_map(|chain| chain.close()).collect();
+        let enrollment = client_state.enrollment.clone();
+        for lease in closed_leases.iter() {
             self.open.remove(lease);
         }
         // A thief of the old machine may have created shares to keep access.
@@ -271,11 +275,11 @@ impl Ledger {
     /// Appends a tenure from a serialized ledger. Tenures must arrive oldest first. Returns `None` for an unknown
     /// client.
     pub(in crate::ledger) fn put_tenure(&mut self, client: &ClientId, tenure: Tenure) -> Option<()> {
-        let holder = self.clients.get_mut(client).map(Arc::make_mut)?;
+        let client_state = self.clients.get_mut(client).map(Arc::make_mut)?;
         if tenure.number > 1 {
             self.later_keys.insert(tenure.keys.tls, *client);
         }
-        holder.tenures.push(tenure);
+        client_state.tenures.push(tenure);
         Some(())
     }
 

@@ -155,12 +155,12 @@ impl Ledger {
 
     /// Replaces a client's readers, and updates the index of their keys. Returns `None` if the client is not enrolled.
     pub(in crate::ledger) fn put_readers(&mut self, client: &ClientId, readers: Readers) -> Option<()> {
-        let holder = self.clients.get_mut(client).map(Arc::make_mut)?;
-        for reader in holder.readers.values() {
+        let client_state = self.clients.get_mut(client).map(Arc::make_mut)?;
+        for reader in client_state.readers.values() {
             self.reader_keys.remove(&reader.key);
         }
         self.reader_keys.extend(readers.values().map(|reader| (reader.key, *client)));
-        holder.readers = readers;
+        client_state.readers = readers;
         Some(())
     }
 
@@ -173,8 +173,8 @@ impl Ledger {
     /// revocations, which the ledger does not know.
     pub fn check_reader(&self, key: &PublicKey, now: UnixMillis) -> Result<Option<(TokenId, RecoveryTerms)>, Failure> {
         let client = self.reader_keys.get(key).and_then(|client| self.clients.get(client));
-        let found = client.and_then(|client| client.readers.iter().find(|(_, reader)| reader.key == *key));
-        let admitted = found.filter(|(_, reader)| reader.is_younger_than(limits::ADMISSION_SECS, now));
+        let entry = client.and_then(|client| client.readers.iter().find(|(_, reader)| reader.key == *key));
+        let admitted = entry.filter(|(_, reader)| reader.is_younger_than(limits::ADMISSION_SECS, now));
         let Some((author, reader)) = admitted else {
             return Err(Failure::denied("the permission to read these snapshots has ended: run the command again"));
         };

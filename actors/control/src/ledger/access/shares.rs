@@ -105,18 +105,18 @@ impl Ledger {
 
     /// Ends all shares of a client.
     pub(super) fn end_shares(&mut self, client: &ClientId) {
-        let offers = self.clients.get(client).map_or(0, |holder| holder.shares.offers);
+        let offers = self.clients.get(client).map_or(0, |client_state| client_state.shares.offers);
         self.put_shares(client, Shares { offers, by_guest: BTreeMap::new() });
     }
 
     /// Replaces a client's shares, and updates the index of guests. Returns `None` if the client is not enrolled.
     pub(in crate::ledger) fn put_shares(&mut self, client: &ClientId, shares: Shares) -> Option<()> {
-        let holder = self.clients.get_mut(client).map(Arc::make_mut)?;
-        for guest in holder.shares.by_guest.keys() {
+        let client_state = self.clients.get_mut(client).map(Arc::make_mut)?;
+        for guest in client_state.shares.by_guest.keys() {
             self.guests.remove(guest);
         }
         self.guests.extend(shares.by_guest.keys().map(|guest| (*guest, *client)));
-        holder.shares = shares;
+        client_state.shares = shares;
         Some(())
     }
 
@@ -128,14 +128,14 @@ impl Ledger {
 
     /// The guest key and the expiry of each share of a client that is open at `now`.
     pub fn open_shares(&self, owner: &ClientId, now: UnixMillis) -> Vec<(PublicKey, UnixMillis)> {
-        let shares = self.clients.get(owner).into_iter().flat_map(|holder| &holder.shares.by_guest);
+        let shares = self.clients.get(owner).into_iter().flat_map(|client_state| &client_state.shares.by_guest);
         shares.filter(|(_, share)| share.expires > now).map(|(guest, share)| (*guest, share.expires)).collect()
     }
 
     /// The shares of a client.
     pub fn shares(&self, owner: &ClientId) -> wire::Shares {
         let Shares { offers, by_guest } =
-            self.clients.get(owner).map(|holder| holder.shares.clone()).unwrap_or_default();
+            self.clients.get(owner).map(|client_state| client_state.shares.clone()).unwrap_or_default();
         wire::Shares { owner: *owner, offers, shares: by_guest.into_values().collect() }
     }
 }

@@ -73,8 +73,8 @@ impl Ledger {
             .or_else(|| self.disposition_contradiction(earlier, now, was))
     }
 
-    /// Whether a key may have been an admin's at some time since the `earlier` ledger. If a keyset lies between the two,
-    /// its admins are unknown, so any key may have been.
+    /// Whether a key may have been an admin's at some time since the `earlier` ledger. If a keyset lies between the
+    /// two, its admins are unknown, so any key may have been.
     pub(super) fn may_have_been_admin(&self, earlier: &Self, key: &PublicKey) -> bool {
         let keyset_number = |ledger: &Self| ledger.keyset().map_or(0, |(number, _)| number);
         self.is_admin(key) || earlier.is_admin(key) || keyset_number(self) > keyset_number(earlier) + 1
@@ -86,23 +86,30 @@ type IsApproved<'a> = &'a dyn Fn(&KeyCertificate) -> bool;
 
 impl Client {
     /// The reason, if any, why this client's enrollment, snapshots or keys cannot have come from its earlier state
-    /// `was`. `level` is the cluster version of that state.
-    fn contradiction(&self, was: &Self, level: u8, is_approved: IsApproved<'_>) -> Option<&'static str> {
+    /// `earlier_state`. `version` is the cluster version of that state.
+    fn contradiction(&self, earlier_state: &Self, version: u8, is_approved: IsApproved<'_>) -> Option<&'static str> {
         let now = &self.enrollment;
-        let then = &was.enrollment;
-        let terms = |it: &Enrollment| {
-            (it.client, it.name.clone(), it.token, it.domain, it.tags.clone(), it.former.map(|former| former.client))
+        let then = &earlier_state.enrollment;
+        let fixed_fields = |enrollment: &Enrollment| {
+            (
+                enrollment.client,
+                enrollment.name.clone(),
+                enrollment.token,
+                enrollment.domain,
+                enrollment.tags.clone(),
+                enrollment.former.map(|former| former.client),
+            )
         };
         // Clock corrections only move timestamps back.
-        if terms(now) != terms(then) || now.at > then.at {
+        if fixed_fields(now) != fixed_fields(then) || now.at > then.at {
             Some("has a different enrollment")
-        } else if !self.has_snapshots_of(was) {
+        } else if !self.has_snapshots_of(earlier_state) {
             Some("has different snapshots")
-        } else if !self.has_floors_after(was) {
+        } else if !self.has_floors_after(earlier_state) {
             Some("has a floor that no dropped records explain")
-        } else if !self.has_tenures_of(was) {
+        } else if !self.has_tenures_of(earlier_state) {
             Some("has different key rings")
-        } else if level >= cluster_version::FLEET && !self.has_keys_after(was, is_approved) {
+        } else if version >= cluster_version::FLEET && !self.has_keys_after(earlier_state, is_approved) {
             Some("has keys that neither its recovery kit nor a recovery token has signed")
         } else {
             None
@@ -111,7 +118,7 @@ impl Client {
 
     /// Whether every snapshot of `was` is unchanged, or lies below the floor of dropped records.
     fn has_snapshots_of(&self, was: &Self) -> bool {
-        let is_there = |then: &SnapshotRecord| {
+        let is_kept_or_dropped = |then: &SnapshotRecord| {
             let Some(chain) = self.chains.get(&then.repository) else { return false };
             match chain.snapshots.get(&then.commit.sequence) {
                 Some(now) => now == then || is_later_state(now, then),
@@ -119,7 +126,7 @@ impl Client {
                 None => chain.floor.is_some_and(|floor| floor.covers(then.commit.lease)),
             }
         };
-        was.chains.values().flat_map(|chain| chain.snapshots.values()).all(is_there)
+        was.chains.values().flat_map(|chain| chain.snapshots.values()).all(is_kept_or_dropped)
     }
 
     fn has_floors_after(&self, was: &Self) -> bool {

@@ -78,15 +78,15 @@ impl Machines {
         Some(self.known.remove(index))
     }
 
-    /// The clones of the machine with the marker `own`.
-    fn clones_of(&self, own: &MarkerId, now: UnixMillis) -> Clones {
-        let others = || self.known.iter().filter(|known| !known.markers.contains(own));
+    /// The clones of the machine with the marker `own_marker`.
+    fn clones_of(&self, own_marker: &MarkerId, now: UnixMillis) -> Clones {
+        let others = || self.known.iter().filter(|known| !known.markers.contains(own_marker));
         if self.have_clones(now) {
             let others = others().filter(|other| other.is_active(now)).map(|other| other.machine.clone()).collect();
             return Clones { others, are_concurrent: true };
         }
         // A new machine has probably replaced the previous one, so report that only on its first appearance.
-        let is_new = self.known.last().is_some_and(|known| known.markers == [*own]);
+        let is_new = self.known.last().is_some_and(|known| known.markers == [*own_marker]);
         let replaced = if is_new { others().next_back() } else { None };
         Clones { others: replaced.into_iter().map(|other| other.machine.clone()).collect(), are_concurrent: false }
     }

@@ -197,16 +197,16 @@ impl Ledger {
     /// Noting it again changes nothing.
     pub(in crate::ledger) fn acknowledge(&mut self, client: &ClientId, token: &TokenId) -> Result<(), Failure> {
         let not_redeemed = || Failure::denied(format!("this client did not enroll with token {}", token.short()));
-        let holder = self.clients.get_mut(client).map(Arc::make_mut).ok_or_else(not_redeemed)?;
-        if holder.enrollment.token != *token {
+        let client_state = self.clients.get_mut(client).map(Arc::make_mut).ok_or_else(not_redeemed)?;
+        if client_state.enrollment.token != *token {
             return Err(not_redeemed());
         }
-        if holder.welcomed {
+        if client_state.welcomed {
             return Ok(());
         }
-        holder.welcomed = true;
-        if let Some(used) = self.tokens.get_mut(token) {
-            used.welcomed += 1;
+        client_state.welcomed = true;
+        if let Some(token_use) = self.tokens.get_mut(token) {
+            token_use.welcomed += 1;
         }
         Ok(())
     }
@@ -248,16 +248,16 @@ impl Ledger {
                 self.tokens.insert(*token, TokenUse { terms: rank, redeemed: 0, welcomed: 0, refused: None });
             }
             // Newer terms take precedence only while their author is still an admin.
-            Some(known)
-                if known.terms > rank
-                    && self.keyset.as_ref().is_some_and(|admitted| admitted.is_admin(&known.terms.author)) =>
+            Some(token_use)
+                if token_use.terms > rank
+                    && self.keyset.as_ref().is_some_and(|admitted| admitted.is_admin(&token_use.terms.author)) =>
             {
                 return Err(Failure::retry(format!(
                     "this orchestrator does not have the newest terms of token {} yet: try another orchestrator",
                     token.short()
                 )));
             }
-            Some(known) => known.terms = rank,
+            Some(token_use) => token_use.terms = rank,
         }
         Ok(terms.clone())
     }

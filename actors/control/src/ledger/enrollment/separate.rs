@@ -180,24 +180,24 @@ impl Ledger {
         let mut view = self.current_view(client, repository)?;
         let formers: Vec<ClientId> = self.former_identities(client).map(|former| former.client).collect();
         let domain = self.enrollment(client)?.domain;
-        let Some(reuse) = self.reuse(repository, &domain) else { return Some(view) };
-        for (name, segment) in reuse.published() {
+        let Some(dedup) = self.reuse(repository, &domain) else { return Some(view) };
+        for (name, segment) in dedup.published() {
             if segment.scope.is_some_and(|scope| formers.contains(&scope)) {
                 view.shared.push(segment.listed_as(*name));
             }
         }
 
         let may_read = |scope: ClientId| scope == *client || formers.contains(&scope);
-        let replaced = reuse.pruning.replaced().iter().filter(|(_, segment)| segment.scope.is_none_or(may_read));
+        let replaced = dedup.pruning.replaced().iter().filter(|(_, segment)| segment.scope.is_none_or(may_read));
         let replaced = replaced.map(|(name, segment)| segment.listed_as(*name));
         // A reader searches the last segments first, so the last resort goes to the front.
         view.shared.splice(0..0, replaced);
         Some(view)
     }
 
-    /// Whether `client` separated from `whose` after the object's lease was granted.
-    pub fn inherits_object(&self, client: &ClientId, whose: &ClientId, object: &ObjectName) -> bool {
-        self.former_identities(client).any(|former| former.client == *whose && object.lease < former.until)
+    /// Whether `client` separated from `owner` after the object's lease was granted.
+    pub fn inherits_object(&self, client: &ClientId, owner: &ClientId, object: &ObjectName) -> bool {
+        self.former_identities(client).any(|former| former.client == *owner && object.lease < former.until)
     }
 
     /// A client's former identities, latest first, each with the lease at which its read access ends.

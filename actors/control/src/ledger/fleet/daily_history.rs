@@ -26,12 +26,12 @@ pub(in crate::ledger) type UsageDays = BTreeMap<u32, u64>;
 pub(in crate::ledger) struct FailedDays {
     /// The day of the last failure.
     last: u32,
-    /// Bit `n` stands for the day `n` days before `last`.
+    /// Bit `n` stands for the day `n` days before `last_day`.
     bits: u32,
 }
 
 impl FailedDays {
-    /// The bits, counted back from `today`. That is before `last` only if the clocks were set back.
+    /// The bits, counted back from `today`. That is before `last_day` only if the clocks were set back.
     fn as_of(self, today: u32) -> u32 {
         let shifted = match today.checked_sub(self.last) {
             Some(age) => self.bits.checked_shl(age),
@@ -66,7 +66,7 @@ impl Ledger {
                 }
             }
         }
-        let failed = self.clients.get(client).map_or(0, |holder| holder.failed_days.as_of(today));
+        let failed = self.clients.get(client).map_or(0, |client_state| client_state.failed_days.as_of(today));
         Activity { today, good, failed, bytes: self.bytes_of_client(client) }
     }
 
@@ -75,9 +75,9 @@ impl Ledger {
         if self.cluster_version() < cluster_version::HISTORY {
             return;
         }
-        let Some(reuse) = self.reuse(&repository, &domain) else { return };
-        let measured = reuse.usage().map_or(0, |usage| usage.stored);
-        let stored = measured.saturating_add(reuse.committed_since_measurement());
+        let Some(dedup) = self.reuse(&repository, &domain) else { return };
+        let measured = dedup.usage().map_or(0, |usage| usage.stored);
+        let stored = measured.saturating_add(dedup.committed_since_measurement());
 
         let today = self.time.clock().day();
         let days = Arc::make_mut(self.usage_days.entry((repository, domain)).or_default());

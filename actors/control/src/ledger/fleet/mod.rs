@@ -81,7 +81,7 @@ impl Ledger {
     /// Replaces the policy index, provided that `after` is the hash of the last committed one.
     pub(super) fn amend(&mut self, after: Option<Hash>, signed: &SignedRecord) -> Result<(), Failure> {
         let record = Record::open(signed.clone(), &self.cluster).map_err(refused)?;
-        let is_retry = self.amendments(0).any(|known| known.index == *signed);
+        let is_retry = self.amendments(0).any(|amendment| amendment.index == *signed);
         if is_retry {
             return Ok(());
         }
@@ -114,7 +114,7 @@ impl Ledger {
 
     /// The retained policy changes with a number above `after`, oldest first.
     pub fn amendments(&self, after: u64) -> impl DoubleEndedIterator<Item = &Amendment> {
-        self.fleet.amendments.range((Bound::Excluded(after), Bound::Unbounded)).map(|(_, kept)| &kept.1)
+        self.fleet.amendments.range((Bound::Excluded(after), Bound::Unbounded)).map(|(_, stored)| &stored.1)
     }
 
     /// Stores a client's report, and tracks its failed backups.
@@ -147,8 +147,9 @@ impl Ledger {
 
     /// Whether a report has a failed run of a named job that the last report did not have.
     fn has_new_job_failure(&self, client: &ClientId, report: &ClientReport) -> bool {
-        let known = self.reported(client).map(|known| known.report.jobs()).unwrap_or_default();
-        let is_known = |job: &JobReport| known.iter().any(|known| known.job == job.job && known.backup == job.backup);
+        let previous = self.reported(client).map(|previous| previous.report.jobs()).unwrap_or_default();
+        let is_known =
+            |job: &JobReport| previous.iter().any(|previous| previous.job == job.job && previous.backup == job.backup);
         let has_failed = |job: &JobReport| job.job.is_some() && job.backup.is_some_and(|run| run.failed.is_some());
         report.jobs().iter().any(|job| has_failed(job) && !is_known(job))
     }
@@ -183,15 +184,19 @@ impl Ledger {
             return Err(Failure::denied("the signer of this order is not allowed to give it"));
         };
 
-        if let Some(known) = self.fleet.orders.get(&order.id) {
-            return if known.record == *signed { Ok(()) } else { Err(Failure::invalid("another order has this id")) };
+        if let Some(existing) = self.fleet.orders.get(&order.id) {
+            return if existing.record == *signed {
+                Ok(())
+            } else {
+                Err(Failure::invalid("another order has this id"))
+            };
         }
         self.check_order_times(order)?;
         self.drop_old_orders();
         self.check_order_count(record.author())?;
 
-        let kept = KeptOrder { at: self.cluster_time(), order: order.clone(), record: signed.clone() };
-        self.fleet.orders.insert(order.id, Arc::new(kept));
+        let stored = KeptOrder { at: self.cluster_time(), order: order.clone(), record: signed.clone() };
+        self.fleet.orders.insert(order.id, Arc::new(stored));
         if self.is_audited(order.task) {
             self.record_signed_act(&record, author_name);
         }
@@ -217,7 +222,8 @@ impl Ledger {
                 "an order's expiry and a pause are limited to 30 days, and the sender's clock must be correct",
             ));
         }
-        // Such an order would never count towards its author's limit, and many could push everything out of the audit trail.
+        // Such an order would never count towards its author's limit, and many could push everything out of the audit
+        // trail.
         if order.expires < order.given && self.cluster_version() >= cluster_version::RUNS {
             return Err(Failure::invalid("this order has expired before it was given"));
         }
@@ -232,7 +238,7 @@ impl Ledger {
         let end = |order: &Order| if keeps_pauses { end_of(order) } else { order.expires };
         let orders = &mut self.fleet.orders;
         let shown_secs = if orders.len() < limits::ORDERS_MAX { ORDER_SHOWN_SECS } else { 0 };
-        orders.retain(|_, kept| end(&kept.order).plus_secs(shown_secs) > now);
+        orders.retain(|_, stored| end(&stored.order).plus_secs(shown_secs) > now);
     }
 
     /// Refuses a further order of this author if there are too many.
@@ -242,7 +248,7 @@ impl Ledger {
             count >= limits::ORDERS_MAX
         } else {
             // The owner of one machine must not be able to fill the order table or flood the log.
-            let own_count = self.orders().filter(|kept| kept.record.head.author == *author).count();
+            let own_count = self.orders().filter(|stored| stored.record.head.author == *author).count();
             count >= limits::ORDERS_MAX / 2 || own_count >= limits::ORDERS_OF_ONE_MAX
         };
         if is_full {
@@ -253,7 +259,8 @@ impl Ledger {
         Ok(())
     }
 
-    /// Whether an order enters the audit trail. Programs below cluster version 10 enter no pause, and replicas must agree.
+    /// Whether an order enters the audit trail. Programs below cluster version 10 enter no pause, and replicas must
+    /// agree.
     fn is_audited(&self, task: Task) -> bool {
         match task {
             Task::Restore => true,

@@ -31,9 +31,9 @@ impl Ledger {
         if self.cluster_version() < cluster_version::RECOVERY {
             return;
         }
-        let Some(holder) = self.clients.get(client) else { return };
-        let previous = holder.reported.as_ref().map(|reported| &reported.report);
-        let mut results = holder.results.clone();
+        let Some(client_state) = self.clients.get(client) else { return };
+        let previous = client_state.reported.as_ref().map(|reported| &reported.report);
+        let mut results = client_state.results.clone();
 
         // The previous report may be from before this cluster version.
         results.checks = self.passed_checks(client);
@@ -48,20 +48,20 @@ impl Ledger {
         }
         results.answers.retain(|order, _| self.fleet.orders.contains_key(order));
 
-        if let Ok(holder) = self.enrolled_mut(client) {
-            holder.results = results;
+        if let Ok(client_state) = self.enrolled_mut(client) {
+            client_state.results = results;
         }
     }
 
     /// A client's last passed check of each location, newest first. If the ledger has kept none, as below cluster
     /// version 9, they are taken from the client's last report.
     pub fn passed_checks(&self, client: &ClientId) -> Vec<PassedCheck> {
-        let Some(holder) = self.clients.get(client) else { return Vec::new() };
-        match &holder.reported {
-            Some(reported) if holder.results.checks.is_empty() => {
+        let Some(client_state) = self.clients.get(client) else { return Vec::new() };
+        match &client_state.reported {
+            Some(reported) if client_state.results.checks.is_empty() => {
                 not_after(reported.report.passed_checks(), self.corrected(reported.at))
             }
-            _ => holder.results.checks.clone(),
+            _ => client_state.results.checks.clone(),
         }
     }
 
@@ -79,10 +79,10 @@ impl Ledger {
 
     /// A client's answer to an order. It has its details only while the client still reports them.
     pub fn answer(&self, client: &ClientId, order: &OrderId) -> Option<OrderAnswer> {
-        let holder = self.clients.get(client)?;
-        let mut reported = holder.reported.iter().flat_map(|reported| &reported.report.answers);
+        let client_state = self.clients.get(client)?;
+        let mut reported = client_state.reported.iter().flat_map(|reported| &reported.report.answers);
         let reported = reported.find(|answer| answer.order == *order);
-        let run = holder.results.answers.get(order).copied().or(reported.map(|answer| answer.run))?;
+        let run = client_state.results.answers.get(order).copied().or(reported.map(|answer| answer.run))?;
         let details = reported.filter(|answer| answer.run == run).and_then(|answer| answer.details.clone());
         Some(OrderAnswer { order: *order, run, details })
     }

@@ -46,7 +46,7 @@ impl Runs {
     /// Adds a run to the history. An entry with the same key stands for repeats of one run: it is replaced, and keeps
     /// its number, only if the new record counts more repeats.
     fn enter(&mut self, record: RunRecord, at: UnixMillis) {
-        let number = match self.kept.iter().position(|kept| kept.record.key == record.key) {
+        let number = match self.kept.iter().position(|entry| entry.record.key == record.key) {
             Some(index) if self.kept[index].record.count >= record.count => return,
             Some(index) => self.kept.remove(index).number,
             None => {
@@ -61,9 +61,10 @@ impl Runs {
     /// Drops the oldest entries. Besides the failures, it keeps as many runs as were good in the last 31 days, but at
     /// least `RECENT_RUNS` and at most `GOOD_RUNS_MAX`.
     fn trim(&mut self, now: UnixMillis) {
-        let is_young_and_good = |kept: &&KeptRun| !is_failure(&kept.record) && now < kept.at.plus_secs(GOOD_RUN_SECS);
+        let is_young_and_good =
+            |entry: &&KeptRun| !is_failure(&entry.record) && now < entry.at.plus_secs(GOOD_RUN_SECS);
         let good_max = self.kept.iter().filter(is_young_and_good).count().clamp(RECENT_RUNS, limits::GOOD_RUNS_MAX);
-        run_history::trim(&mut self.kept, |kept| &kept.record, good_max);
+        run_history::trim(&mut self.kept, |entry| &entry.record, good_max);
     }
 }
 
@@ -79,11 +80,11 @@ impl Ledger {
         }
 
         let now = self.cluster_time();
-        if let Ok(holder) = self.enrolled_mut(client) {
+        if let Ok(client_state) = self.enrolled_mut(client) {
             for record in records {
-                holder.runs.enter(record, now);
+                client_state.runs.enter(record, now);
             }
-            holder.runs.trim(now);
+            client_state.runs.trim(now);
         }
     }
 
@@ -100,18 +101,18 @@ impl Ledger {
         let snapshot = self.newest_of_main(client).filter(|newest| run.files > 0 && Some(newest.id) != known_snapshot);
         let record = RunRecord { lease: snapshot.map(|snapshot| snapshot.commit.lease), ..RunRecord::new(None, run) };
 
-        let last_of_main = self.kept_runs(client).iter().rfind(|kept| kept.record.key.job.is_none());
+        let last_of_main = self.kept_runs(client).iter().rfind(|entry| entry.record.key.job.is_none());
         let merged = last_of_main.and_then(|last| run_history::repeated(&last.record, &record));
         Some(merged.unwrap_or(record))
     }
 
     /// The entries of a client's history, in the order of their last changes.
     pub fn kept_runs(&self, client: &ClientId) -> &[KeptRun] {
-        self.clients.get(client).map(|holder| holder.runs.kept.as_slice()).unwrap_or_default()
+        self.clients.get(client).map(|client_state| client_state.runs.kept.as_slice()).unwrap_or_default()
     }
 
     /// A client's recent backups, newest first. Forgotten snapshots count, so that retention does not make gaps.
     pub fn list_runs(&self, client: &ClientId) -> Vec<ListedRun> {
-        run_history::list(self.kept_runs(client).iter().map(|kept| (kept.number, kept.record)), self.history(client))
+        run_history::list(self.kept_runs(client).iter().map(|entry| (entry.number, entry.record)), self.history(client))
     }
 }

@@ -115,11 +115,11 @@ impl Ledger {
     /// Stores a client's keeper key.
     pub(in crate::ledger) fn store_keeper_key(&mut self, client: &ClientId, keeper: &KeeperKey) -> Result<(), Failure> {
         let can_replace_keys = self.cluster_version() >= cluster_version::KEYS_CHANGE;
-        let holder = self.enrolled_mut(client)?;
+        let client_state = self.enrolled_mut(client)?;
         // One per key certificate, so that a thief cannot use up the slots that a replacement machine needs.
         let keepers_max =
-            if can_replace_keys { holder.enrollment.certificate_number as usize } else { limits::KEEPERS_MAX };
-        let keepers = &mut holder.attestation.keepers;
+            if can_replace_keys { client_state.enrollment.certificate_number as usize } else { limits::KEEPERS_MAX };
+        let keepers = &mut client_state.attestation.keepers;
         if keepers.contains(keeper) {
             return Ok(());
         }
@@ -142,16 +142,16 @@ impl Ledger {
         repository: &RepositoryId,
         result: &Attest,
     ) -> Result<(), Failure> {
-        let reuses = self.reuse.iter().filter(|((stored_in, _), _)| stored_in == repository);
-        let newest_epoch = reuses.map(|(_, reuse)| reuse.epoch).max().unwrap_or(0);
-        let holder = self.enrolled_mut(client)?;
-        let chain = holder.chains.get(repository);
+        let dedup_states = self.reuse.iter().filter(|((stored_in, _), _)| stored_in == repository);
+        let newest_epoch = dedup_states.map(|(_, dedup)| dedup.epoch).max().unwrap_or(0);
+        let client_state = self.enrolled_mut(client)?;
+        let chain = client_state.chains.get(repository);
         let newest_sequence = chain.and_then(Chain::newest).map_or(0, |newest| newest.commit.sequence);
 
         let incomplete = ids_of(&result.lacking);
         let snapshots = chain.into_iter().flat_map(|chain| chain.snapshots.values());
-        let known = snapshots.filter(|snapshot| incomplete.contains(&snapshot.id)).take(incomplete.len());
-        let has_unknown_snapshot = known.count() < result.lacking.len();
+        let matching = snapshots.filter(|snapshot| incomplete.contains(&snapshot.id)).take(incomplete.len());
+        let has_unknown_snapshot = matching.count() < result.lacking.len();
         if has_unknown_snapshot || result.through > newest_sequence || result.epoch > newest_epoch {
             return Err(Failure::invalid("the attestation result refers to snapshots that this client does not have"));
         }
@@ -160,7 +160,7 @@ impl Ledger {
         let visible = chain.into_iter().flat_map(Chain::visible).map(|snapshot| snapshot.id);
         let visible: BTreeSet<SnapshotId> =
             visible.filter(|id| incomplete.contains(id)).take(incomplete.len()).collect();
-        let recorded = holder.attestation.attests.entry(*repository).or_default();
+        let recorded = client_state.attestation.attests.entry(*repository).or_default();
         let is_at_least_as_new = (result.epoch, result.through) >= (recorded.epoch, recorded.through);
         if is_at_least_as_new {
             recorded.clone_from(result);
@@ -195,48 +195,48 @@ impl Ledger {
         let start = first_client.map_or(Bound::Unbounded, Bound::Included);
         let end = only.map_or(Bound::Unbounded, Bound::Included);
         let oldest_valid_epochs: BTreeMap<_, _> =
-            self.reuse.iter().map(|(domain_key, reuse)| (*domain_key, reuse.oldest_valid_epoch())).collect();
+            self.reuse.iter().map(|(domain_key, dedup)| (*domain_key, dedup.oldest_valid_epoch())).collect();
 
-        self.clients.range((start, end)).flat_map(move |(client, holder)| {
+        self.clients.range((start, end)).flat_map(move |(client, client_state)| {
             let mut results = Vec::new();
-            for (repository, attest) in &holder.attestation.attests {
+            for (repository, attest) in &client_state.attestation.attests {
                 if after.is_some_and(|after| (*client, *repository) <= after) {
                     continue;
                 }
-                let is_valid = match oldest_valid_epochs.get(&(*repository, holder.enrollment.domain)) {
+                let is_valid = match oldest_valid_epochs.get(&(*repository, client_state.enrollment.domain)) {
                     Some(oldest) => oldest.is_some_and(|oldest| attest.epoch >= oldest),
                     None => true,
                 };
                 let through = if is_valid { attest.through } else { 0 };
-                let attest = Attest { through, lacking: self.incomplete_in(holder, repository), ..*attest };
+                let attest = Attest { through, lacking: self.incomplete_in(client_state, repository), ..*attest };
                 results.push(ClientAttest { client: *client, repository: *repository, attest });
             }
             results
         })
     }
 
-    /// The snapshots in which attestation found missing chunks, and those whose commit object is suspect. The latter are
-    /// added here because the loss of a commit starts no new attestation.
+    /// The snapshots in which attestation found missing chunks, and those whose commit object is suspect. The latter
+    /// are added here because the loss of a commit starts no new attestation.
     pub(in crate::ledger) fn incomplete_in(
         &self,
-        holder: &Client,
+        client_state: &Client,
         repository: &RepositoryId,
     ) -> Vec<IncompleteSnapshot> {
-        let attest = holder.attestation.attests.get(repository);
+        let attest = client_state.attestation.attests.get(repository);
         let mut incomplete = attest.map(|attest| attest.lacking.clone()).unwrap_or_default();
-        let Some(reuse) = self.reuse(repository, &holder.enrollment.domain) else { return incomplete };
-        let Some(chain) = holder.chains.get(repository) else { return incomplete };
+        let Some(dedup) = self.reuse(repository, &client_state.enrollment.domain) else { return incomplete };
+        let Some(chain) = client_state.chains.get(repository) else { return incomplete };
 
-        let suspect_commits = reuse.suspects.commits_of(&holder.enrollment.client);
-        let mut lost: BTreeSet<SnapshotId> = suspect_commits.map(|name| SnapshotId(name.hash.0)).collect();
+        let suspect_commits = dedup.suspects.commits_of(&client_state.enrollment.client);
+        let mut lost_commits: BTreeSet<SnapshotId> = suspect_commits.map(|name| SnapshotId(name.hash.0)).collect();
         for listed in &incomplete {
-            lost.remove(&listed.snapshot);
+            lost_commits.remove(&listed.snapshot);
         }
-        if lost.is_empty() {
+        if lost_commits.is_empty() {
             return incomplete;
         }
 
-        for snapshot in attestable(chain).filter(|snapshot| lost.contains(&snapshot.id)) {
+        for snapshot in attestable(chain).filter(|snapshot| lost_commits.contains(&snapshot.id)) {
             incomplete.push(IncompleteSnapshot { snapshot: snapshot.id, chunks: 1, never_stored: false });
         }
         keep_newest(&mut incomplete, limits::INCOMPLETE_SNAPSHOTS_MAX);
@@ -245,13 +245,20 @@ impl Ledger {
 
     /// The snapshots of a client that are known to have missing chunks or a lost commit.
     pub fn incomplete_snapshots(&self, client: &ClientId) -> BTreeSet<SnapshotId> {
-        let Some(holder) = self.clients.get(client) else { return BTreeSet::new() };
-        holder.chains.keys().flat_map(|repository| ids_of(&self.incomplete_in(holder, repository))).collect()
+        let Some(client_state) = self.clients.get(client) else { return BTreeSet::new() };
+        client_state
+            .chains
+            .keys()
+            .flat_map(|repository| ids_of(&self.incomplete_in(client_state, repository)))
+            .collect()
     }
 
     /// The incomplete snapshots that refer to chunks which no index segment has.
     pub fn never_stored_snapshots(&self, client: &ClientId, repository: &RepositoryId) -> BTreeSet<SnapshotId> {
-        self.clients.get(client).map(|holder| holder.attestation.never_stored(repository)).unwrap_or_default()
+        self.clients
+            .get(client)
+            .map(|client_state| client_state.attestation.never_stored(repository))
+            .unwrap_or_default()
     }
 
     /// The number of a domain's suspect objects that need attention.
@@ -259,43 +266,43 @@ impl Ledger {
     /// An object that is gone for good stays suspect, so that no backup relies on it. It stops counting once every
     /// snapshot is known to be whole or was given up. A damaged pack counts until a prune has deleted it.
     pub fn unresolved_suspects(&self, repository: &RepositoryId, domain: &DomainId) -> u64 {
-        let Some(reuse) = self.reuse(repository, domain) else { return 0 };
-        if reuse.suspects().next().is_none() {
+        let Some(dedup) = self.reuse(repository, domain) else { return 0 };
+        if dedup.suspects().next().is_none() {
             return 0;
         }
         let is_resolved = self.is_damage_resolved(repository, domain);
         let is_damaged_pack =
             |suspect: &Suspect| !suspect.is_missing && matches!(suspect.key.prefix, ObjectPrefix::Pack(_));
-        reuse.suspects().filter(|suspect| !is_resolved || is_damaged_pack(suspect)).count() as u64
+        dedup.suspects().filter(|suspect| !is_resolved || is_damaged_pack(suspect)).count() as u64
     }
 
     /// Whether every snapshot of a domain is known to need no suspect object, or was given up.
     pub fn is_damage_resolved(&self, repository: &RepositoryId, domain: &DomainId) -> bool {
-        let Some(reuse) = self.reuse(repository, domain) else { return true };
-        let epoch = reuse.suspects.newest_shared();
+        let Some(dedup) = self.reuse(repository, domain) else { return true };
+        let epoch = dedup.suspects.newest_shared();
         let mut members = self.clients.values().filter(|client| client.enrollment.domain == *domain);
-        reuse.can_record_losses()
-            && reuse.lost.is_empty()
-            && !reuse.needs_reindex()
+        dedup.can_record_losses()
+            && dedup.lost.is_empty()
+            && !dedup.needs_reindex()
             && members.all(|member| self.is_whole(member, repository, epoch))
     }
 
     /// Whether a client's snapshots are known to need no object that was suspect in this epoch.
-    fn is_whole(&self, holder: &Client, repository: &RepositoryId, epoch: u64) -> bool {
-        let Some(chain) = holder.chains.get(repository) else { return true };
-        let attest = holder.attestation.attests.get(repository).filter(|attest| attest.epoch >= epoch);
+    fn is_whole(&self, client_state: &Client, repository: &RepositoryId, epoch: u64) -> bool {
+        let Some(chain) = client_state.chains.get(repository) else { return true };
+        let attest = client_state.attestation.attests.get(repository).filter(|attest| attest.epoch >= epoch);
         let first = attestable(chain).next().map_or(0, |snapshot| snapshot.commit.sequence);
         let attested = first..=attest.map_or(0, |attest| attest.through);
         // A backup that began in this epoch or later was told about the suspects, and has not reused them.
         let is_cleared =
             |snapshot: &SnapshotRecord| snapshot.epoch >= epoch || attested.contains(&snapshot.commit.sequence);
-        self.incomplete_in(holder, repository).is_empty() && chain.visible().all(is_cleared)
+        self.incomplete_in(client_state, repository).is_empty() && chain.visible().all(is_cleared)
     }
 
     /// The clients, starting at `from`, that are due for attestation. Skips those with unpublished segments.
     pub fn unattested(&self, from: Option<ClientId>) -> impl Iterator<Item = (ClientId, RepositoryId)> {
         let epochs: BTreeMap<_, _> =
-            self.reuse.iter().map(|(domain_key, reuse)| (*domain_key, reuse.suspects.newest_shared())).collect();
+            self.reuse.iter().map(|(domain_key, dedup)| (*domain_key, dedup.suspects.newest_shared())).collect();
         let from = from.map_or(Bound::Unbounded, Bound::Included);
         self.clients.range((from, Bound::Unbounded)).flat_map(move |(id, client)| {
             let is_due = |repository: &&RepositoryId| {
@@ -306,12 +313,12 @@ impl Ledger {
         })
     }
 
-    /// Whether a client's snapshots in a repository need attestation and can be attested. `epoch` is the suspect epoch of
-    /// the domain's newest loss.
+    /// Whether a client's snapshots in a repository need attestation and can be attested. `epoch` is the suspect epoch
+    /// of the domain's newest loss.
     fn is_attestation_due(&self, id: &ClientId, client: &Client, repository: &RepositoryId, epoch: u64) -> bool {
         let Some(chain) = client.chains.get(repository) else { return false };
         let Some(newest) = chain.visible().next_back() else { return false };
-        let Some(reuse) = self.reuse(repository, &client.enrollment.domain) else { return false };
+        let Some(dedup) = self.reuse(repository, &client.enrollment.domain) else { return false };
 
         let is_behind = client.attestation.attests.get(repository).is_none_or(|attest| {
             let has_new_snapshot = attest.through < newest.commit.sequence;
@@ -319,39 +326,51 @@ impl Ledger {
             let awaits_recheck = attest.again && !attest.lacking.is_empty();
             has_new_snapshot || has_new_loss || awaits_recheck
         });
-        !client.attestation.keepers.is_empty() && is_behind && reuse.is_indexed(id)
+        !client.attestation.keepers.is_empty() && is_behind && dedup.is_indexed(id)
     }
 
     /// The next attestation work for a client, if any is due.
     pub fn to_attest(&self, client: &ClientId, repository: &RepositoryId) -> Option<Unattested> {
-        let holder = self.clients.get(client)?;
-        let chain = holder.chains.get(repository)?;
-        let domain = holder.enrollment.domain;
-        let reuse = self.reuse.get(&(*repository, domain))?;
-        let epoch = reuse.suspects.newest_shared();
-        if !self.is_attestation_due(client, holder, repository, epoch) {
+        let client_state = self.clients.get(client)?;
+        let chain = client_state.chains.get(repository)?;
+        let domain = client_state.enrollment.domain;
+        let dedup = self.reuse.get(&(*repository, domain))?;
+        let epoch = dedup.suspects.newest_shared();
+        if !self.is_attestation_due(client, client_state, repository, epoch) {
             return None;
         }
 
-        let recorded = holder.attestation.attests.get(repository).filter(|attest| attest.epoch >= epoch);
-        let mut found = recorded.cloned().unwrap_or(Attest { epoch: reuse.epoch, ..Attest::default() });
+        let recorded = client_state.attestation.attests.get(repository).filter(|attest| attest.epoch >= epoch);
+        let mut result = recorded.cloned().unwrap_or(Attest { epoch: dedup.epoch, ..Attest::default() });
 
         let (attested, unattested): (Vec<&SnapshotRecord>, Vec<&SnapshotRecord>) =
-            attestable(chain).partition(|snapshot| snapshot.commit.sequence <= found.through);
+            attestable(chain).partition(|snapshot| snapshot.commit.sequence <= result.through);
         let fresh: Vec<SnapshotRecord> = unattested.into_iter().take(AT_ONCE).cloned().collect();
 
         // Snapshots after `through` are attested again: an undelete may have lowered it.
         let attested_ids: BTreeSet<SnapshotId> = attested.iter().map(|snapshot| snapshot.id).collect();
-        found.lacking.retain(|incomplete| attested_ids.contains(&incomplete.snapshot));
-        let incomplete_ids = ids_of(&found.lacking);
+        result.lacking.retain(|incomplete| attested_ids.contains(&incomplete.snapshot));
+        let incomplete_ids = ids_of(&result.lacking);
         let (incomplete, intact): (Vec<&SnapshotRecord>, Vec<&SnapshotRecord>) =
             attested.into_iter().partition(|snapshot| incomplete_ids.contains(&snapshot.id));
 
         let base = intact.last().copied().cloned();
-        let again =
-            if found.again && fresh.is_empty() { self.choose_rechecks(client, reuse, &incomplete) } else { Vec::new() };
-        let forgotten = chain.dispositions.keys().copied().filter(|it| chain.forgotten(*it).is_some()).collect();
-        Some(Unattested { domain, keepers: holder.attestation.keepers.clone(), base, fresh, again, found, forgotten })
+        let rechecks = if result.again && fresh.is_empty() {
+            self.choose_rechecks(client, dedup, &incomplete)
+        } else {
+            Vec::new()
+        };
+        let forgotten =
+            chain.dispositions.keys().copied().filter(|sequence| chain.forgotten(*sequence).is_some()).collect();
+        Some(Unattested {
+            domain,
+            keepers: client_state.attestation.keepers.clone(),
+            base,
+            fresh,
+            again: rechecks,
+            found: result,
+            forgotten,
+        })
     }
 
     /// The snapshots up to `through` that were `forgotten` when an attestation began, and have come back since. Its
@@ -368,7 +387,7 @@ impl Ledger {
     }
 
     /// Chooses the incomplete snapshots to check again in one turn. `incomplete` has the oldest first.
-    fn choose_rechecks(&self, client: &ClientId, reuse: &Reuse, incomplete: &[&SnapshotRecord]) -> Vec<SnapshotRecord> {
+    fn choose_rechecks(&self, client: &ClientId, dedup: &Reuse, incomplete: &[&SnapshotRecord]) -> Vec<SnapshotRecord> {
         let mut rechecks: Vec<SnapshotRecord> = incomplete.iter().rev().copied().cloned().collect();
         // Always check the newest, and rotate through the older ones.
         if let [_newest, older @ ..] = rechecks.as_mut_slice()
@@ -379,7 +398,7 @@ impl Ledger {
         }
         // Snapshots whose commit is lost go last, because no returned data can complete them.
         rechecks
-            .sort_by_key(|snapshot| reuse.is_suspect(&ObjectPrefix::Snapshot(*client).object(snapshot.commit.object)));
+            .sort_by_key(|snapshot| dedup.is_suspect(&ObjectPrefix::Snapshot(*client).object(snapshot.commit.object)));
         rechecks.truncate(AT_ONCE);
         rechecks
     }
@@ -390,7 +409,7 @@ impl Reuse {
     fn is_indexed(&self, client: &ClientId) -> bool {
         !self.needs_reindex()
             && self.own_of(client).next().is_none()
-            && !self.lost.iter().any(|(holder, _)| holder == client)
+            && !self.lost.iter().any(|(client_state, _)| client_state == client)
     }
 
     /// Whether all of the domain's uploads are published, so that a chunk absent from the index was never stored.

@@ -15,10 +15,10 @@ impl Ledger {
     /// The chains with a commit from before `time` whose index segments are not published yet.
     pub fn unpublished_before(&self, time: UnixMillis) -> BTreeSet<(ClientId, RepositoryId)> {
         let mut chains = BTreeSet::new();
-        for ((repository, _), reuse) in &self.reuse {
+        for ((repository, _), dedup) in &self.reuse {
             // The segments are sorted by client, and each client's oldest comes first.
             let mut previous = None;
-            for (client, segment) in reuse.own() {
+            for (client, segment) in dedup.own() {
                 if previous == Some(client) {
                     continue;
                 }
@@ -35,8 +35,8 @@ impl Ledger {
     /// The chains that are due for attestation, and have an unattested snapshot from before `time`.
     pub fn unattested_before(&self, time: UnixMillis) -> BTreeSet<(ClientId, RepositoryId)> {
         let is_overdue = |(client, repository): &(ClientId, RepositoryId)| {
-            let Some(holder) = self.clients.get(client) else { return false };
-            let through = holder.attestation.attested_through(repository);
+            let Some(client_state) = self.clients.get(client) else { return false };
+            let through = client_state.attestation.attested_through(repository);
             let is_new = |snapshot: &&SnapshotRecord| snapshot.commit.sequence > through;
             let mut unattested = self.history_in(client, repository).take_while(is_new);
             unattested.any(|snapshot| self.corrected(snapshot.at) < time && !self.is_forgotten(snapshot))
@@ -46,8 +46,8 @@ impl Ledger {
 
     /// The work that a domain's unfinished prune run has done so far, in full batches.
     pub fn batches_of_unfinished_prune(&self, repository: &RepositoryId, domain: &DomainId) -> u64 {
-        let Some(reuse) = self.reuse(repository, domain) else { return 0 };
-        let state = &reuse.pruning.state;
+        let Some(dedup) = self.reuse(repository, domain) else { return 0 };
+        let state = &dedup.pruning.state;
         let reported = state.last.as_ref().map(|(totals, _)| *totals).unwrap_or_default();
         let done = state.totals.since(&reported);
         let by_objects = done.objects / self.prune_batch_max() as u64;

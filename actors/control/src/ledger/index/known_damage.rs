@@ -32,9 +32,9 @@ impl KnownDamage {
 impl Ledger {
     /// Whether a client's snapshots are known to lack data, or may need a suspect object of its domain.
     pub fn may_have_lost_data(&self, client: &ClientId, repository: &RepositoryId) -> bool {
-        let Some(holder) = self.clients.get(client) else { return false };
-        let reuse = self.reuse(repository, &holder.enrollment.domain);
-        let has_suspects = reuse.is_some_and(|reuse| reuse.suspects().next().is_some());
+        let Some(client_state) = self.clients.get(client) else { return false };
+        let dedup = self.reuse(repository, &client_state.enrollment.domain);
+        let has_suspects = dedup.is_some_and(|dedup| dedup.suspects().next().is_some());
         has_suspects || !self.incomplete_snapshots(client).is_empty()
     }
 
@@ -43,21 +43,21 @@ impl Ledger {
     pub fn known_damage(&self, repository: &RepositoryId) -> KnownDamage {
         let mut damage = KnownDamage::default();
         let mut newest_losses = BTreeMap::new();
-        for ((_, domain), reuse) in self.reuse.iter().filter(|((stored_in, _), _)| stored_in == repository) {
-            damage.suspects.extend(reuse.suspects().map(|suspect| suspect.key));
-            newest_losses.insert(*domain, reuse.suspects.newest_shared());
+        for ((_, domain), dedup) in self.reuse.iter().filter(|((stored_in, _), _)| stored_in == repository) {
+            damage.suspects.extend(dedup.suspects().map(|suspect| suspect.key));
+            newest_losses.insert(*domain, dedup.suspects.newest_shared());
         }
 
         let attests = self.attests(None, None).filter(|result| result.repository == *repository);
         let mut attests: BTreeMap<ClientId, Attest> = attests.map(|result| (result.client, result.attest)).collect();
         for (id, client) in &self.clients {
             let domain = client.enrollment.domain;
-            let Some((reuse, newest_loss)) = self.reuse(repository, &domain).zip(newest_losses.get(&domain)) else {
+            let Some((dedup, newest_loss)) = self.reuse(repository, &domain).zip(newest_losses.get(&domain)) else {
                 continue;
             };
 
             let attest = attests.remove(id).unwrap_or_default();
-            let incomplete = repairable_snapshots(client, reuse, &attest);
+            let incomplete = repairable_snapshots(client, dedup, &attest);
             let awaits_recheck = attest.again && !incomplete.is_empty();
             let can_be_attested = !self.keepers(id).is_empty();
             if can_be_attested && (awaits_recheck || has_unattested_before(client, repository, &attest, *newest_loss)) {
@@ -72,9 +72,9 @@ impl Ledger {
 }
 
 /// The incomplete snapshots whose commit is intact, so that returned data can complete them.
-fn repairable_snapshots(client: &Client, reuse: &Reuse, attest: &Attest) -> BTreeSet<SnapshotId> {
+fn repairable_snapshots(client: &Client, dedup: &Reuse, attest: &Attest) -> BTreeSet<SnapshotId> {
     let mut incomplete: BTreeSet<SnapshotId> = attest.lacking.iter().map(|incomplete| incomplete.snapshot).collect();
-    for commit in reuse.suspects.commits_of(&client.enrollment.client) {
+    for commit in dedup.suspects.commits_of(&client.enrollment.client) {
         incomplete.remove(&SnapshotId(commit.hash.0));
     }
     incomplete

@@ -132,12 +132,13 @@ impl Reuse {
 
     /// A client's own segments, the oldest first.
     pub fn own_of(&self, client: &ClientId) -> impl Iterator<Item = &ObjectName> {
-        let least = ObjectName { lease: LeaseId { incarnation: 0, index: 0 }, hash: protocol::ids::Sha256([0; 32]) };
-        self.own.range((*client, least)..).take_while(move |(holder, _)| holder == client).map(|(_, name)| name)
+        let lowest_name =
+            ObjectName { lease: LeaseId { incarnation: 0, index: 0 }, hash: protocol::ids::Sha256([0; 32]) };
+        self.own.range((*client, lowest_name)..).take_while(move |(owner, _)| owner == client).map(|(_, name)| name)
     }
 
     /// The data that a client may reuse now. Only its newest `VIEW_SEGMENTS_MAX` unpublished segments are listed.
-    pub(in crate::ledger) fn view(&self, client: &ClientId, epoch: u64, index: u64, left: &[LeaseId]) -> View {
+    pub(in crate::ledger) fn view(&self, client: &ClientId, epoch: u64, index: u64, closed_leases: &[LeaseId]) -> View {
         let mut own: Vec<ObjectName> = self.own_of(client).copied().collect();
         keep_newest(&mut own, limits::VIEW_SEGMENTS_MAX);
 
@@ -150,7 +151,15 @@ impl Reuse {
             None => self.pruning.is_pruned(),
         };
         let suspects = self.suspects.view(client, uses);
-        View { epoch, index, own, shared: shared.collect(), left: left.to_vec(), suspects, more: Default::default() }
+        View {
+            epoch,
+            index,
+            own,
+            shared: shared.collect(),
+            left: closed_leases.to_vec(),
+            suspects,
+            more: Default::default(),
+        }
     }
 
     /// Exports the state as items for a rebuild.
@@ -173,7 +182,7 @@ impl Reuse {
         suspects.chain(own).chain(published).chain(lost).chain(pruned)
     }
 
-    /// Imports an item that `items` exported.
+    /// Imports an item that `export_items` exported.
     pub(in crate::ledger) fn put(&mut self, item: &Item) {
         match item {
             Item::Own { client, name, .. } => _ = self.own.insert((*client, *name)),
@@ -225,7 +234,7 @@ impl Reuse {
             return invalid(format!("segment {name} is suspected to be damaged, so it cannot be published"));
         }
 
-        let is_in_scope = |holder: &ClientId| scope.is_none_or(|scope| scope == *holder);
+        let is_in_scope = |owner: &ClientId| scope.is_none_or(|scope| scope == *owner);
         if let Some((_, name)) = covers_own.iter().find(|own| !is_in_scope(&own.0) || !self.own.contains(own)) {
             return invalid(format!("segment {name} is not waiting to be published for these members"));
         }
@@ -244,14 +253,14 @@ impl Reuse {
         Ok(())
     }
 
-    /// An upper bound on the published segments in the view of any client in `scope`, after `more` are added to that
+    /// An upper bound on the published segments in the view of any client in `scope`, after `added` are added to that
     /// scope. While the domain's total is within the limit, the total serves as the bound.
-    fn usable_with(&self, scope: Option<&ClientId>, more: usize) -> usize {
-        let all = self.published.len() + more;
-        if all <= limits::SHARED_SEGMENTS_MAX {
-            return all;
+    fn usable_with(&self, scope: Option<&ClientId>, added: usize) -> usize {
+        let total = self.published.len() + added;
+        if total <= limits::SHARED_SEGMENTS_MAX {
+            return total;
         }
-        let mut counts: BTreeMap<Option<ClientId>, usize> = BTreeMap::from([(scope.copied(), more)]);
+        let mut counts: BTreeMap<Option<ClientId>, usize> = BTreeMap::from([(scope.copied(), added)]);
         for segment in self.published.values() {
             *counts.entry(segment.scope).or_default() += 1;
         }
@@ -277,12 +286,12 @@ impl Ledger {
 
     /// The view that a lease granted now would give the client. Reads use it too.
     pub fn current_view(&self, client: &ClientId, repository: &RepositoryId) -> Option<View> {
-        let holder = self.clients.get(client)?;
+        let client_state = self.clients.get(client)?;
         let index = self.applied.unwrap_or_default();
-        let nothing = Reuse::default();
-        let reuse = self.reuse.get(&(*repository, holder.enrollment.domain)).unwrap_or(&nothing);
-        let left = holder.chains.get(repository).map_or(&[][..], |chain| &chain.left);
-        Some(reuse.view(client, reuse.epoch, index, left))
+        let empty = Reuse::default();
+        let dedup = self.reuse.get(&(*repository, client_state.enrollment.domain)).unwrap_or(&empty);
+        let closed_leases = client_state.chains.get(repository).map_or(&[][..], |chain| &chain.left);
+        Some(dedup.view(client, dedup.epoch, index, closed_leases))
     }
 
     /// Makes a node the publisher of a domain, which ends any earlier claim.
@@ -306,38 +315,38 @@ impl Ledger {
     ) -> Result<(), Failure> {
         let Publication { claim, repository, domain, scope, segments, covers_own, covers, repairs } = publication;
         let run = self.lease_id(log_position)?;
-        let reuse = self.reuse.entry((*repository, *domain)).or_default();
-        if reuse.claim.is_none_or(|current| current.id != *claim) {
+        let dedup = self.reuse.entry((*repository, *domain)).or_default();
+        if dedup.claim.is_none_or(|current| current.id != *claim) {
             probe::sometimes("segments are published under a claim that has ended");
             return Err(Failure::fenced(format!("claim {claim} has ended: another orchestrator publishes now")));
         }
 
         // If all its segments are present, this is a retry of a committed publication.
         let is_published =
-            |segment: &NewSegment| reuse.published.get(&segment.name).is_some_and(|old| old.scope == *scope);
+            |segment: &NewSegment| dedup.published.get(&segment.name).is_some_and(|old| old.scope == *scope);
         if !segments.is_empty() && segments.iter().all(is_published) {
             return Ok(());
         }
-        reuse.check(publication)?;
+        dedup.check(publication)?;
 
         for own in covers_own.iter() {
-            reuse.own.remove(own);
+            dedup.own.remove(own);
         }
         for name in covers {
-            if let Some(segment) = reuse.published.remove(name) {
-                reuse.pruning.keep_replaced(*name, segment);
+            if let Some(segment) = dedup.published.remove(name) {
+                dedup.pruning.keep_replaced(*name, segment);
             }
         }
         for (client, lease) in repairs {
-            reuse.lost.remove(&(*client, *lease));
-            reuse.suspects.mark_reindexed(*client, *lease);
+            dedup.lost.remove(&(*client, *lease));
+            dedup.suspects.mark_reindexed(*client, *lease);
         }
 
         for NewSegment { name, rows, first, last } in segments {
             let published = Published { scope: *scope, run, rows: *rows, first: *first, last: *last };
-            reuse.published.insert(*name, published);
+            dedup.published.insert(*name, published);
         }
-        reuse.forget_replaced();
+        dedup.forget_replaced();
         self.recheck_incomplete(repository, domain);
         Ok(())
     }

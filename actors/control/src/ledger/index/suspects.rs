@@ -58,37 +58,37 @@ impl Ledger {
         domain: &DomainId,
         objects: &[Suspect],
     ) -> Result<u64, Failure> {
-        let reuse = self.reuse.entry((*repository, *domain)).or_default();
+        let dedup = self.reuse.entry((*repository, *domain)).or_default();
 
         for corrupt in objects.iter().filter(|suspect| !suspect.is_missing) {
-            reuse.suspects.mark_corrupt(&corrupt.key);
+            dedup.suspects.mark_corrupt(&corrupt.key);
         }
-        let new_suspects = objects.iter().filter(|suspect| reuse.may_become_suspect(&suspect.key));
+        let new_suspects = objects.iter().filter(|suspect| dedup.may_become_suspect(&suspect.key));
         let new_suspects: BTreeMap<ObjectKey, Suspect> = new_suspects.map(|suspect| (suspect.key, *suspect)).collect();
         if new_suspects.is_empty() {
-            return Ok(reuse.epoch);
+            return Ok(dedup.epoch);
         }
 
         let is_new_suspect = |name: &ObjectName| new_suspects.contains_key(&ObjectPrefix::Index(*domain).object(*name));
         let lost_segments: BTreeSet<(ClientId, ObjectName)> =
-            reuse.own.iter().filter(|(_, name)| is_new_suspect(name)).copied().collect();
-        reuse.check_suspect_limit(&new_suspects, &lost_segments)?;
+            dedup.own.iter().filter(|(_, name)| is_new_suspect(name)).copied().collect();
+        dedup.check_suspect_limit(&new_suspects, &lost_segments)?;
 
         probe::sometimes("an object becomes suspect");
-        reuse.epoch += 1;
-        let epoch = reuse.epoch;
-        let published = reuse.published.iter().filter(|(name, _)| is_new_suspect(name));
+        dedup.epoch += 1;
+        let epoch = dedup.epoch;
+        let published = dedup.published.iter().filter(|(name, _)| is_new_suspect(name));
         let affected_scopes: BTreeSet<Option<ClientId>> = published.map(|(_, published)| published.scope).collect();
         for suspect in new_suspects.into_values() {
-            reuse.suspects.insert(SuspectEntry { suspect, epoch, own: None });
+            dedup.suspects.insert(SuspectEntry { suspect, epoch, own: None });
         }
 
         for (client, name) in lost_segments {
-            reuse.own.remove(&(client, name));
+            dedup.own.remove(&(client, name));
             let chain = self.clients.get(&client).and_then(|client| client.chains.get(repository));
             let sources = chain.into_iter().flat_map(|chain| chain.sources(name.lease));
-            reuse.lost.extend(sources.chain([name.lease]).map(|lease| (client, lease)));
-            if let Some(segment) = reuse.suspects.segment_mut(&name) {
+            dedup.lost.extend(sources.chain([name.lease]).map(|lease| (client, lease)));
+            if let Some(segment) = dedup.suspects.segment_mut(&name) {
                 segment.own = Some(client);
             }
         }
@@ -105,26 +105,26 @@ impl Ledger {
         domain: &DomainId,
         objects: &[ObjectKey],
     ) {
-        let Some(reuse) = self.reuse.get_mut(&(*repository, *domain)) else { return };
+        let Some(dedup) = self.reuse.get_mut(&(*repository, *domain)) else { return };
         for key in objects {
-            let Some(entry) = reuse.suspects.remove(key) else { continue };
+            let Some(entry) = dedup.suspects.remove(key) else { continue };
             probe::sometimes("a suspect object is in use again");
             // It may hold chunks or rows that the published index lacks.
             match (entry.own, key.prefix) {
-                (Some(client), ObjectPrefix::Pack(_)) => _ = reuse.lost.insert((client, key.name.lease)),
+                (Some(client), ObjectPrefix::Pack(_)) => _ = dedup.lost.insert((client, key.name.lease)),
                 // Its packs may have been deleted since, so those that are left are indexed instead.
-                (Some(client), _) if reuse.pruning.is_pruned() => {
+                (Some(client), _) if dedup.pruning.is_pruned() => {
                     let chain = self.clients.get(&client).and_then(|client| client.chains.get(repository));
                     let sources = chain.into_iter().flat_map(|chain| chain.sources(key.name.lease));
-                    reuse.lost.extend(sources.map(|lease| (client, lease)));
+                    dedup.lost.extend(sources.map(|lease| (client, lease)));
                 }
                 // The index was rebuilt without it, and the packs that it names may have come back as well.
                 (None, ObjectPrefix::Index(_))
-                    if reuse.pruning.is_pruned() && !reuse.published.contains_key(&key.name) =>
+                    if dedup.pruning.is_pruned() && !dedup.published.contains_key(&key.name) =>
                 {
-                    reuse.pruning.state.reindex = Some(key.name.lease);
+                    dedup.pruning.state.reindex = Some(key.name.lease);
                 }
-                (Some(client), _) => _ = reuse.own.insert((client, key.name)),
+                (Some(client), _) => _ = dedup.own.insert((client, key.name)),
                 (None, _) => {}
             }
         }
@@ -135,8 +135,8 @@ impl Ledger {
     /// the ledger does not record which ones it covered. Lost ones are reindexed from their packs again. Rows may then
     /// be duplicated until the next merge. A pruned domain no longer has those segments, and is indexed from its packs.
     fn requeue_segments(&mut self, repository: &RepositoryId, domain: &DomainId, scope: &Option<ClientId>) {
-        let reuse = self.reuse.get_mut(&(*repository, *domain));
-        let Some(reuse) = reuse.filter(|reuse| !reuse.pruning.is_pruned()) else {
+        let dedup = self.reuse.get_mut(&(*repository, *domain));
+        let Some(dedup) = dedup.filter(|dedup| !dedup.pruning.is_pruned()) else {
             return;
         };
         let members = self
@@ -146,12 +146,12 @@ impl Ledger {
         for (id, client) in members {
             let Some(chain) = client.chains.get(repository) else { continue };
             for name in chain.segments() {
-                match reuse.suspects.segment_mut(&name) {
-                    None => _ = reuse.own.insert((*id, name)),
+                match dedup.suspects.segment_mut(&name) {
+                    None => _ = dedup.own.insert((*id, name)),
                     Some(entry) => {
                         // If the segment reappears, it may be the only index of these packs.
                         entry.own = Some(*id);
-                        reuse.lost.extend(chain.sources(name.lease).map(|lease| (*id, lease)));
+                        dedup.lost.extend(chain.sources(name.lease).map(|lease| (*id, lease)));
                     }
                 }
             }

@@ -94,11 +94,11 @@ impl Ledger {
     /// Builds the sender's ledger in `empty` from this one and the changes, and verifies the result.
     pub fn changed_by(&self, changes: Changes, mut empty: Self) -> Result<Self, DecodeError> {
         let Changes { parts, gone, whole } = changes;
-        let mut all: BTreeMap<PartKey, Vec<u8>> =
+        let mut all_parts: BTreeMap<PartKey, Vec<u8>> =
             self.parts().filter(|(key, part)| !gone.contains(&PartHash::of(key, part))).collect();
-        all.extend(parts);
+        all_parts.extend(parts);
         let mut hasher = blake3::Hasher::new();
-        for (key, part) in all {
+        for (key, part) in all_parts {
             hasher.update(&PartHash::of(&key, &part).0);
             empty.put_part(&key, &part)?;
         }

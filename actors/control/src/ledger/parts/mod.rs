@@ -61,10 +61,10 @@ impl Ledger {
             changed(parts(before), parts(now))
         });
 
-        let reuse = differing(before.map(|before| &before.reuse), &self.reuse);
-        let reuse = reuse.flat_map(|((repository, domain), before, now)| {
+        let dedup = differing(before.map(|before| &before.reuse), &self.reuse);
+        let dedup = dedup.flat_map(|((repository, domain), before, now)| {
             let parts =
-                |reuse: Option<&Reuse>| reuse.map(|reuse| reuse.parts(*repository, *domain)).unwrap_or_default();
+                |dedup: Option<&Reuse>| dedup.map(|dedup| dedup.parts(*repository, *domain)).unwrap_or_default();
             changed(parts(before), parts(now))
         });
 
@@ -89,7 +89,7 @@ impl Ledger {
             .into_iter()
             .chain(tokens)
             .chain(clients)
-            .chain(reuse)
+            .chain(dedup)
             .chain(key_parts)
             .chain(fleet)
             .chain(storages)
@@ -308,9 +308,9 @@ fn differing<'a, K: Ord, V: PartialEq>(
     now: &'a BTreeMap<K, V>,
 ) -> impl Iterator<Item = (&'a K, Option<&'a V>, Option<&'a V>)> {
     let gone = before.into_iter().flatten().filter(|(key, _)| !now.contains_key(key));
-    let gone = gone.map(|(key, was)| (key, Some(was), None));
-    let present = now.iter().map(move |(key, is)| (key, before.and_then(|before| before.get(key)), Some(is)));
-    gone.chain(present.filter(|(_, was, is)| was != is))
+    let gone = gone.map(|(key, old)| (key, Some(old), None));
+    let present = now.iter().map(move |(key, new)| (key, before.and_then(|before| before.get(key)), Some(new)));
+    gone.chain(present.filter(|(_, old, new)| old != new))
 }
 
 /// The changed parts of a map in which each entry is one part.

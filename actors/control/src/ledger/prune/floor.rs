@@ -1,7 +1,7 @@
 //! Dropping the records of old purged snapshots, so that the ledger does not grow with every backup. Cluster version 9.
 //!
-//! Invariant: dropping a record changes no list of kept snapshots, ends no hold, and hides no commit that the ledger has
-//! lost (I23). A chain's floor covers all of its dropped records, lies below its newest one, and never falls. This
+//! Invariant: dropping a record changes no list of kept snapshots, ends no hold, and hides no commit that the ledger
+//! has lost (I23). A chain's floor covers all of its dropped records, lies below its newest one, and never falls. This
 //! module refuses what the ledger alone shows to be unsafe, and `prune::drops` adds what depends on signed records.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -51,8 +51,9 @@ struct Successors {
 impl Chain {
     /// The records that describe the chain as a whole.
     ///
-    /// The next commit signs the newest as its predecessor. The newest complete one of a series explains earlier expiries
-    /// to voters. The first ones tell when the client began to back up, and a repeated import would bring imports back.
+    /// The next commit signs the newest as its predecessor. The newest complete one of a series explains earlier
+    /// expiries to voters. The first ones tell when the client began to back up, and a repeated import would bring
+    /// imports back.
     fn landmarks(&self) -> impl Iterator<Item = u64> {
         let first = self.snapshots.values().next();
         let backups = || self.snapshots.values().filter(|snapshot| is_complete_backup(snapshot));
@@ -91,16 +92,16 @@ impl Chain {
     }
 
     /// The records whose segments await publication or repair, and their predecessors. See `Ledger::pack_sources`.
-    fn segment_sources(&self, client: &ClientId, reuse: &Reuse) -> Vec<u64> {
-        let suspects = reuse.suspects.all().filter(|entry| entry.own == Some(*client));
+    fn segment_sources(&self, client: &ClientId, dedup: &Reuse) -> Vec<u64> {
+        let suspects = dedup.suspects.all().filter(|entry| entry.own == Some(*client));
         let mut leases: BTreeSet<LeaseId> = suspects.map(|entry| entry.suspect.key.name.lease).collect();
-        leases.extend(reuse.own_of(client).map(|segment| segment.lease));
+        leases.extend(dedup.own_of(client).map(|segment| segment.lease));
 
         let mut needed = Vec::new();
         let mut previous = None;
         for (sequence, snapshot) in &self.snapshots {
             let lease = snapshot.commit.lease;
-            if leases.contains(&lease) || reuse.lost.contains(&(*client, lease)) {
+            if leases.contains(&lease) || dedup.lost.contains(&(*client, lease)) {
                 needed.extend(previous);
                 needed.push(*sequence);
             }
@@ -118,7 +119,7 @@ impl Chain {
 
     /// Stores a summary, unless a later one is stored.
     fn summarize(&mut self, summary: &SeriesSummary) -> Result<(), Failure> {
-        if self.summaries.get(&summary.series).is_some_and(|known| known.through >= summary.through) {
+        if self.summaries.get(&summary.series).is_some_and(|stored| stored.through >= summary.through) {
             return Ok(());
         }
         let last = self.snapshots.get(&summary.through);
@@ -183,13 +184,13 @@ impl Ledger {
     }
 
     /// Sequence numbers of the records that are old enough at these times, and that the ledger needs no longer.
-    pub fn droppable(&self, client: &ClientId, repository: &RepositoryId, times: DropTimes) -> BTreeSet<u64> {
-        let Some(holder) = self.clients.get(client) else { return BTreeSet::new() };
-        let Some(chain) = holder.chains.get(repository) else { return BTreeSet::new() };
+    pub fn droppable(&self, client: &ClientId, repository: &RepositoryId, cutoffs: DropTimes) -> BTreeSet<u64> {
+        let Some(client_state) = self.clients.get(client) else { return BTreeSet::new() };
+        let Some(chain) = client_state.chains.get(repository) else { return BTreeSet::new() };
         let newest = chain.newest().map(|newest| newest.commit.lease);
         let is_purged_long_ago = |sequence: u64| {
             let purge = chain.forgotten(sequence).filter(|forgotten| forgotten.purged.is_some());
-            purge.is_some_and(|purge| self.corrected(purge.at) < times.purged)
+            purge.is_some_and(|purge| self.corrected(purge.at) < cutoffs.purged)
         };
         // Retention judges a replacement by the record of its original.
         let replacements = chain.replacements();
@@ -197,7 +198,7 @@ impl Ledger {
             let sequence = snapshot.commit.sequence;
             is_purged_long_ago(sequence)
                 && replacements.get(&sequence).copied().is_none_or(is_purged_long_ago)
-                && self.corrected(snapshot.at) < times.committed
+                && self.corrected(snapshot.at) < cutoffs.committed
         };
         let due: BTreeSet<u64> =
             chain.snapshots.values().filter(is_due).map(|snapshot| snapshot.commit.sequence).collect();
@@ -206,8 +207,8 @@ impl Ledger {
         }
 
         let mut needed: BTreeSet<u64> = chain.landmarks().chain(chain.successors(&due)).collect();
-        if let Some(reuse) = self.reuse(repository, &holder.enrollment.domain) {
-            needed.extend(chain.segment_sources(client, reuse));
+        if let Some(dedup) = self.reuse(repository, &client_state.enrollment.domain) {
+            needed.extend(chain.segment_sources(client, dedup));
         }
         // A rebuild after a rollback can leave an earlier record with a higher lease than the newest.
         let later_leases = chain.snapshots.values().filter(|snapshot| Some(snapshot.commit.lease) >= newest);

@@ -79,9 +79,10 @@ impl Ledger {
         let PruneStatement { cluster, incarnation, repository, number, action, .. } =
             PruneStatement::open(signed).map_err(refused)?;
         let is_for_this_ledger = (cluster, incarnation) == (self.cluster, self.incarnation);
-        let by = if is_for_this_ledger { self.admin_name(&signed.author) } else { None };
-        let by = by.ok_or_else(|| Failure::denied("only an admin of this cluster may prune"))?;
-        let is_retry = self.prune_orders.get(&repository).is_some_and(|orders| orders.last == signed.hash());
+        let admin_name = if is_for_this_ledger { self.admin_name(&signed.author) } else { None };
+        let admin_name = admin_name.ok_or_else(|| Failure::denied("only an admin of this cluster may prune"))?;
+        let is_retry =
+            self.prune_orders.get(&repository).is_some_and(|instructions| instructions.last == signed.hash());
         if is_retry {
             return Ok(());
         }
@@ -107,12 +108,12 @@ impl Ledger {
         }
         self.prune_orders.insert(repository, PruneOrders { statements: number, last: signed.hash(), schedule });
 
-        for (_, reuse) in self.reuse.iter_mut().filter(|((stored_in, _), _)| *stored_in == repository) {
-            reuse.pruning.apply_action(action, number, position);
+        for (_, dedup) in self.reuse.iter_mut().filter(|((stored_in, _), _)| *stored_in == repository) {
+            dedup.pruning.apply_action(action, number, position);
         }
 
         if !matches!(action, PruneAction::Measure(_)) {
-            self.record_act(Act::Pruning { by, repository, action });
+            self.record_act(Act::Pruning { by: admin_name, repository, action });
         }
         Ok(())
     }
@@ -120,7 +121,7 @@ impl Ledger {
     /// Whether a batch of any domain in this repository is being deleted.
     fn is_deleting(&self, repository: &RepositoryId) -> bool {
         let mut domains = self.reuse.iter().filter(|((stored_in, _), _)| stored_in == repository);
-        domains.any(|(_, reuse)| reuse.pruning.batch().is_some_and(|batch| batch.phase == Phase::Condemned))
+        domains.any(|(_, dedup)| dedup.pruning.batch().is_some_and(|batch| batch.phase == Phase::Condemned))
     }
 
     /// The number of statements about a storage, and the settings of its weekly runs.
@@ -130,9 +131,9 @@ impl Ledger {
 
     /// The settings by which a domain may be pruned now. None if no admin has asked for that.
     pub fn prune_options(&self, repository: &RepositoryId, domain: &DomainId) -> Option<PruneOptions> {
-        let wanted = self.reuse(repository, domain)?.pruning.state.wanted;
+        let requested = self.reuse(repository, domain)?.pruning.state.wanted;
         let (_, schedule) = self.prune_schedule(repository);
-        let Some((_, mut options)) = wanted else { return schedule };
+        let Some((_, mut options)) = requested else { return schedule };
         options.irreversible |= schedule.is_some_and(|schedule| schedule.irreversible);
         Some(options)
     }
@@ -164,28 +165,28 @@ impl Ledger {
     ) -> Vec<&OpenLease> {
         let is_blocked = self.prune_wait(repository, domain, now).is_some_and(|wait| wait.until.is_none())
             && self.prune_options(repository, domain).is_some()
-            && self.reuse(repository, domain).is_some_and(|reuse| !reuse.needs_reindex());
+            && self.reuse(repository, domain).is_some_and(|dedup| !dedup.needs_reindex());
         if is_blocked { self.before_fence(repository, domain).collect() } else { Vec::new() }
     }
 
     /// The open leases that were granted before the domain's last fence.
     fn before_fence(&self, repository: &RepositoryId, domain: &DomainId) -> impl Iterator<Item = &OpenLease> {
-        let fence = self.reuse(repository, domain).and_then(|reuse| reuse.pruning.state.fence);
+        let fence = self.reuse(repository, domain).and_then(|dedup| dedup.pruning.state.fence);
         self.domain_leases(repository, domain).filter(move |lease| Some(lease.id) < fence)
     }
 
     /// The next pruning work that is due at `now`. Returns `None` if nothing is due, or if the index must be rebuilt
     /// first. A requested measurement comes before all other work.
     pub fn prune_task(&self, repository: &RepositoryId, domain: &DomainId, now: UnixMillis) -> Option<PruneTask> {
-        let reuse = self.reuse(repository, domain).filter(|reuse| !reuse.needs_reindex())?;
-        let state = &reuse.pruning.state;
+        let dedup = self.reuse(repository, domain).filter(|dedup| !dedup.needs_reindex())?;
+        let state = &dedup.pruning.state;
         if let Some((number, options)) = state.measure {
             return Some(PruneTask::Measure(number, options));
         }
         let is_due_by_schedule = || {
-            reuse.pruning.last().is_none_or(|last| {
-                let pause = if last.problem.is_some() { RETRY_SECS } else { limits::PRUNE_INTERVAL_SECS };
-                self.corrected(last.at).plus_secs(pause) <= now
+            dedup.pruning.last().is_none_or(|last| {
+                let interval_secs = if last.problem.is_some() { RETRY_SECS } else { limits::PRUNE_INTERVAL_SECS };
+                self.corrected(last.at).plus_secs(interval_secs) <= now
             })
         };
         match (state.batch.as_ref().map(|batch| batch.phase), self.prune_options(repository, domain)) {
@@ -204,8 +205,8 @@ impl Ledger {
 
     /// The state of pruning in one domain, as people are shown it. The caller adds the domain's name.
     pub fn prune_status(&self, repository: &RepositoryId, domain: &DomainId, now: UnixMillis) -> Option<DomainPruning> {
-        let reuse = self.reuse(repository, domain)?;
-        let state = &reuse.pruning.state;
+        let dedup = self.reuse(repository, domain)?;
+        let state = &dedup.pruning.state;
         let is_ordered = self.prune_options(repository, domain).is_some();
         let is_pruning = state.wanted.is_some() || state.batch.is_some() || is_ordered && state.run.is_some();
         Some(DomainPruning {
@@ -213,13 +214,13 @@ impl Ledger {
             name: String::new(),
             is_pruning,
             is_measuring: state.measure.is_some(),
-            is_reindexing: reuse.needs_reindex(),
+            is_reindexing: dedup.needs_reindex(),
             progress: if is_pruning { state.progress.clone() } else { None },
             wait: self.prune_wait(repository, domain, now),
-            last: reuse.pruning.last().cloned(),
+            last: dedup.pruning.last().cloned(),
             totals: state.totals,
-            usage: reuse.measured.usage.clone(),
-            measure_error: reuse.measured.error.clone(),
+            usage: dedup.measured.usage.clone(),
+            measure_error: dedup.measured.error.clone(),
         })
     }
 }

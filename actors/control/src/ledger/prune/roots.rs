@@ -122,22 +122,22 @@ impl Ledger {
         domain: &DomainId,
         abandoned: &[ClientId],
     ) -> Option<MarkInput> {
-        let reuse = self.reuse(repository, domain)?;
-        let mut pending: BTreeSet<LeaseId> = reuse.lost.iter().map(|(_, lease)| *lease).collect();
+        let dedup = self.reuse(repository, domain)?;
+        let mut pending: BTreeSet<LeaseId> = dedup.lost.iter().map(|(_, lease)| *lease).collect();
         let mut members = Vec::new();
-        for (holder, chain) in self.members(repository, domain) {
-            let client = holder.enrollment.client;
+        for (client_state, chain) in self.members(repository, domain) {
+            let client = client_state.enrollment.client;
             pending.extend(chain.lease.as_ref().map(|lease| lease.id));
             let may_resume = abandoned.binary_search(&client).is_err();
             if may_resume {
                 pending.extend(&chain.left);
             }
-            pending.extend(reuse.own_of(&client).flat_map(|segment| chain.sources(segment.lease)));
+            pending.extend(dedup.own_of(&client).flat_map(|segment| chain.sources(segment.lease)));
 
             members.push(MemberRoots {
                 client,
-                name: holder.enrollment.name.clone(),
-                keepers: holder.attestation.keepers().to_vec(),
+                name: client_state.enrollment.name.clone(),
+                keepers: client_state.attestation.keepers().to_vec(),
                 commit_keys: self.commit_keys(&client),
                 through: chain.newest().map_or(0, |newest| newest.commit.sequence),
                 roots: chain.snapshots.values().filter_map(|snapshot| Root::of(chain, snapshot)).collect(),
@@ -145,16 +145,16 @@ impl Ledger {
         }
 
         let next = LogPosition { index: self.applied.unwrap_or_default() + 1, position: 0 };
-        Some(MarkInput { members, horizon: self.lease_id(next).ok()?, pending, committed: reuse.measured.committed })
+        Some(MarkInput { members, horizon: self.lease_id(next).ok()?, pending, committed: dedup.measured.committed })
     }
 
     /// The members, in order, whose interrupted backups a run gives up: those that have been silent for long, and those
-    /// that `at_once` names.
+    /// that `is_abandoned_at_once` names.
     pub fn abandonable(
         &self,
         (repository, domain): (&RepositoryId, &DomainId),
         now: UnixMillis,
-        at_once: impl Fn(&ClientId) -> bool,
+        is_abandoned_at_once: impl Fn(&ClientId) -> bool,
     ) -> Vec<ClientId> {
         let is_silent = |client: &Client, chain: &Chain| {
             let reported = client.reported.as_ref().map(|reported| reported.at);
@@ -164,7 +164,8 @@ impl Ledger {
         };
         let idle =
             self.members(repository, domain).filter(|(_, chain)| chain.lease.is_none() && !chain.left.is_empty());
-        let given_up = idle.filter(|(client, chain)| at_once(&client.enrollment.client) || is_silent(client, chain));
+        let given_up =
+            idle.filter(|(client, chain)| is_abandoned_at_once(&client.enrollment.client) || is_silent(client, chain));
         given_up.map(|(client, _)| client.enrollment.client).collect()
     }
 
@@ -172,13 +173,13 @@ impl Ledger {
     /// Commits at or below their chain's floor are skipped, because they were known or given up when their records were
     /// dropped.
     pub fn stray_commits(&self, repository: &RepositoryId, domain: &DomainId, listed: &[ObjectKey]) -> StrayCommits {
-        let ignored = self.reuse(repository, domain).map(|reuse| &reuse.pruning.ignored);
+        let ignored = self.reuse(repository, domain).map(|dedup| &dedup.pruning.ignored);
         // A ledger that went back in time grants the same lease ids again, so a lease counts only with its client.
         let mut unmatched: BTreeSet<ObjectName> = listed.iter().map(|key| key.name).collect();
         let mut open = BTreeSet::new();
         let mut uncommitted = BTreeSet::new();
-        for (holder, chain) in self.members(repository, domain) {
-            let client = holder.enrollment.client;
+        for (client_state, chain) in self.members(repository, domain) {
+            let client = client_state.enrollment.client;
             open.extend(chain.lease.as_ref().map(|lease| (client, lease.id)));
             uncommitted.extend(chain.uncommitted_leases().into_iter().map(|lease| (client, lease)));
             for snapshot in chain.snapshots.values() {
@@ -207,9 +208,9 @@ impl Ledger {
 
     /// Whether an interrupted commit may be a snapshot that the ledger has lost. `signed_at` is the date in the commit.
     ///
-    /// The client may have crashed before it registered the commit, or the backup succeeded and the ledger was rolled back
-    /// to a time when it still ran. The two cannot be distinguished. So that a crash does not stop pruning for good, the
-    /// commit counts only until the next complete snapshot of its series, or for `ABANDON_SECS`.
+    /// The client may have crashed before it registered the commit, or the backup succeeded and the ledger was rolled
+    /// back to a time when it still ran. The two cannot be distinguished. So that a crash does not stop pruning for
+    /// good, the commit counts only until the next complete snapshot of its series, or for `ABANDON_SECS`.
     pub fn may_be_lost_snapshot(
         &self,
         (client, repository): (&ClientId, &RepositoryId),

@@ -31,7 +31,7 @@ const TEXT_CHARS_MAX: usize = 2000;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Pruning {
     pub(in crate::ledger) state: State,
-    /// The packs of the open batch. It and `condemned` are copy-on-write, because they may have a million names.
+    /// The packs of the open batch. It and `condemned_packs` are copy-on-write, because they may have a million names.
     pub(in crate::ledger) retired: Arc<BTreeSet<ObjectName>>,
     /// Packs that left the open batch. Their rows are published again before it closes.
     pub(in crate::ledger) spared: BTreeSet<ObjectName>,
@@ -45,7 +45,7 @@ pub struct Pruning {
     pub(in crate::ledger) ignored: BTreeSet<LeaseId>,
 }
 
-/// The fields of `Pruning` that have a small, bounded size. They are stored as one part.
+/// The fields of `DomainPruneState` that have a small, bounded size. They are stored as one part.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::ledger) struct State {
     /// Whether a run has ever begun. From then on the clients' old segments may be gone or outdated.
@@ -188,7 +188,7 @@ impl Pruning {
     pub(in crate::ledger) fn retire(
         &mut self,
         packs: &[ObjectName],
-        more: bool,
+        has_more_work: bool,
         position: LeaseId,
         packs_max: usize,
     ) -> Result<(), Failure> {
@@ -200,7 +200,8 @@ impl Pruning {
             return Err(Failure::invalid(format!("a batch holds at most {packs_max} packs")));
         }
         Arc::make_mut(&mut self.retired).extend(packs);
-        self.state.batch = Some(Batch { id: position, phase: Phase::Retired, more, open: BTreeSet::new() });
+        self.state.batch =
+            Some(Batch { id: position, phase: Phase::Retired, more: has_more_work, open: BTreeSet::new() });
         Ok(())
     }
 
@@ -222,11 +223,11 @@ impl Pruning {
         }
     }
 
-    /// Closes the batch. Unless `more` batches follow, it also ends the request and stores the run's report.
+    /// Closes the batch. Unless the prune `has_more_work`, it also ends the request and stores the run's report.
     pub(in crate::ledger) fn finish(
         &mut self,
         at: UnixMillis,
-        more: bool,
+        has_more_work: bool,
         problem: Option<&str>,
     ) -> Result<(), Failure> {
         if !self.retired.is_empty() {
@@ -240,7 +241,7 @@ impl Pruning {
         let request = state.run.take().map(|(_, request)| request);
         state.batch = None;
         state.progress = None;
-        if !more {
+        if !has_more_work {
             state.wanted.take_if(|(number, _)| Some(*number) == request);
             let before = state.last.as_ref().map(|(totals, _)| *totals).unwrap_or_default();
             let report = PruneReport { at, totals: state.totals.since(&before), problem: problem.map(bounded) };
@@ -308,12 +309,12 @@ impl Reuse {
         }
     }
 
-    /// Moves the batch from retired to fenced. `open` are the domain's open leases.
+    /// Moves the batch from retired to fenced. `open_leases` are those of the domain.
     pub(in crate::ledger) fn fence(
         &mut self,
         position: LeaseId,
         at: UnixMillis,
-        open: BTreeSet<LeaseId>,
+        open_leases: BTreeSet<LeaseId>,
     ) -> Result<(), Failure> {
         match self.pruning.phase() {
             Some(Phase::Fenced(_)) => return Ok(()),
@@ -328,7 +329,7 @@ impl Reuse {
         // The rest of the last batch was not in this run's listing, so its deletion is over.
         *condemned = Arc::new(condemned.intersection(retired).copied().collect());
         state.fence = Some(position);
-        state.batch = state.batch.take().map(|batch| Batch { phase: Phase::Fenced(at), open, ..batch });
+        state.batch = state.batch.take().map(|batch| Batch { phase: Phase::Fenced(at), open: open_leases, ..batch });
         Ok(())
     }
 

@@ -26,8 +26,8 @@ impl Ledger {
     ) -> Result<LeaseId, Failure> {
         let claim = self.lease_id(log_position)?.of_claim();
         let is_ordered = self.prune_options(repository, domain).is_some();
-        let reuse = self.reuse_mut(repository, domain)?;
-        let state = &mut reuse.pruning.state;
+        let dedup = self.reuse_mut(repository, domain)?;
+        let state = &mut dedup.pruning.state;
         let request = match (state.run, &state.batch) {
             (Some((_, request)), Some(_)) => request,
             _ if is_ordered => state.wanted.map_or(0, |(number, _)| number),
@@ -36,7 +36,7 @@ impl Ledger {
         state.is_pruned = true;
         state.run = Some((claim, request));
         // Segments that were written under the old claim can no longer be published, so they are garbage.
-        reuse.claim = None;
+        dedup.claim = None;
         Ok(claim)
     }
 
@@ -61,10 +61,10 @@ impl Ledger {
         let at = self.cluster_time();
         let is_ordered = self.prune_options(repository, domain).is_some();
         let packs_max = self.prune_batch_max();
-        let open: BTreeSet<LeaseId> = self.domain_leases(repository, domain).map(|lease| lease.id).collect();
+        let open_leases: BTreeSet<LeaseId> = self.domain_leases(repository, domain).map(|lease| lease.id).collect();
 
-        let reuse = self.reuse_mut(repository, domain)?;
-        if reuse.pruning.run() != Some(*run) {
+        let dedup = self.reuse_mut(repository, domain)?;
+        if dedup.pruning.run() != Some(*run) {
             return Err(Failure::fenced("another prune run has taken over"));
         }
         let removes_data = matches!(
@@ -75,7 +75,7 @@ impl Ledger {
             return Err(Failure::fenced("pruning was disabled"));
         }
 
-        let pruning = &mut reuse.pruning;
+        let pruning = &mut dedup.pruning;
         match step {
             PruneStep::Purge { .. } | PruneStep::Abandon { .. } if pruning.batch().is_some() => {
                 return Err(Failure::invalid("nothing is purged while a batch is open"));
@@ -97,17 +97,17 @@ impl Ledger {
                 pruning.retire(packs, *more, position, packs_max)?;
                 pruning.state.totals.bytes_copied = pruning.state.totals.bytes_copied.saturating_add(*copied);
                 // A publication that was prepared before now may name these packs.
-                reuse.claim = None;
+                dedup.claim = None;
             }
-            PruneStep::Fence => reuse.fence(position, at, open)?,
+            PruneStep::Fence => dedup.fence(position, at, open_leases)?,
             PruneStep::Spare { packs } => {
                 pruning.spare(packs);
                 // A publication that was prepared before now leaves these packs out.
-                reuse.claim = None;
+                dedup.claim = None;
             }
             PruneStep::Condemn => {
-                let is_any_lease_open = open.first().is_some_and(|first| Some(*first) < pruning.state.fence);
-                reuse.condemn(*domain, is_any_lease_open)?;
+                let is_any_lease_open = open_leases.first().is_some_and(|first| Some(*first) < pruning.state.fence);
+                dedup.condemn(*domain, is_any_lease_open)?;
                 // A rebuild from an older backup would have to index everything again.
                 self.key_changes += 1;
             }
@@ -155,17 +155,17 @@ impl Ledger {
         request: Option<LeaseId>,
         segments: &[ObjectName],
     ) -> Result<(), Failure> {
-        let reuse = self.reuse_mut(repository, domain)?;
-        if reuse.claim().is_none_or(|(current, _)| current != *claim) {
+        let dedup = self.reuse_mut(repository, domain)?;
+        if dedup.claim().is_none_or(|(current, _)| current != *claim) {
             return Err(Failure::fenced(format!("claim {claim} has ended: another orchestrator publishes now")));
         }
         // The segments stay suspect, so that backups check what they reuse, and a segment that returns is noticed.
-        for name in segments.iter().filter(|name| reuse.suspects.has_segment(name)) {
-            if let Some(segment) = reuse.published.remove(name) {
-                reuse.pruning.keep_replaced(*name, segment);
+        for name in segments.iter().filter(|name| dedup.suspects.has_segment(name)) {
+            if let Some(segment) = dedup.published.remove(name) {
+                dedup.pruning.keep_replaced(*name, segment);
             }
         }
-        reuse.pruning.state.reindex.take_if(|wanted| Some(*wanted) == request);
+        dedup.pruning.state.reindex.take_if(|requested| Some(*requested) == request);
         self.recheck_incomplete(repository, domain);
         Ok(())
     }
@@ -180,8 +180,8 @@ impl Ledger {
         repository: &RepositoryId,
         domain: &DomainId,
     ) -> Result<&mut Reuse, Failure> {
-        let reuse = self.reuse.get_mut(&(*repository, *domain));
-        reuse.ok_or_else(|| Failure::not_found("this domain has stored nothing in this storage"))
+        let dedup = self.reuse.get_mut(&(*repository, *domain));
+        dedup.ok_or_else(|| Failure::not_found("this domain has stored nothing in this storage"))
     }
 
     fn check_member(&self, client: &ClientId, domain: &DomainId) -> Result<(), Failure> {

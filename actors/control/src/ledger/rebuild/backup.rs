@@ -11,7 +11,7 @@ use protocol::{ids::Hash, names::ObjectName};
 const SOON: Duration = Duration::from_secs(5);
 /// The interval after changes that a rebuild can recover from the commits in the storage.
 const LATER: Duration = Duration::from_secs(15 * 60);
-/// Replaces `LATER` when somebody has asked for the backup status.
+/// Replaces `ROUTINE_INTERVAL` when somebody has asked for the backup status.
 const ASKED: Duration = Duration::from_secs(60);
 /// The average bandwidth that backups may use.
 const BYTES_PER_SEC: u64 = 256 << 10;
@@ -27,7 +27,7 @@ pub struct Fingerprint {
     pub records: Hash,
     /// The number of clients.
     pub clients: u64,
-    /// The value of `Ledger::key_changes`.
+    /// The value of `Ledger::urgent_changes`.
     pub key_changes: u64,
     /// The number of suspect objects.
     pub suspects: u64,
@@ -42,7 +42,8 @@ pub struct Last {
     pub of: Fingerprint,
     /// The time since it started.
     pub age: Duration,
-    /// The size that delays the next backup. It is 0 after a large full backup, since `Series::ends` spaces those out.
+    /// The size that delays the next backup. It is 0 after a large full backup, since `BackupChain::needs_full_backup`
+    /// spaces those out.
     pub bytes: u64,
 }
 
@@ -54,19 +55,19 @@ impl Fingerprint {
 }
 
 /// Whether a storage's last backup lacks unrecoverable changes, so that it joins any backup written to others.
-pub fn is_behind(last: Option<&Last>, now: &Fingerprint) -> bool {
-    last.is_none_or(|last| last.of.unrecoverable() != now.unrecoverable())
+pub fn is_behind(last: Option<&Last>, current: &Fingerprint) -> bool {
+    last.is_none_or(|last| last.of.unrecoverable() != current.unrecoverable())
 }
 
-/// Whether another backup is due. A status request (`is_requested`) shortens the wait, so that a storage which has filled up,
-/// and therefore refuses clients' backups too, is noticed.
-pub fn is_due(last: Option<&Last>, now: &Fingerprint, is_requested: bool) -> bool {
+/// Whether another backup is due. A status request (`is_requested`) shortens the wait, so that a storage which has
+/// filled up, and therefore refuses clients' backups too, is noticed.
+pub fn is_due(last: Option<&Last>, current: &Fingerprint, is_requested: bool) -> bool {
     let Some(last) = last else { return true };
-    let pause = SOON.max(time_for(last.bytes));
-    let interval = if last.of.unrecoverable() != now.unrecoverable() {
-        pause
-    } else if last.of.applied != now.applied {
-        pause.max(if is_requested { ASKED } else { LATER })
+    let min_interval = SOON.max(time_for(last.bytes));
+    let interval = if last.of.unrecoverable() != current.unrecoverable() {
+        min_interval
+    } else if last.of.applied != current.applied {
+        min_interval.max(if is_requested { ASKED } else { LATER })
     } else {
         FULL_BACKUP_INTERVAL
     };
@@ -93,12 +94,12 @@ pub struct Series {
 
 impl Series {
     /// Whether the next backup is a full one: daily, and once the increments are too many or as large as the full
-    /// backup, which bounds what a rebuild reads. A ledger of up to `small` bytes is always written in full.
-    pub fn ends(&self, small: u64) -> bool {
+    /// backup, which bounds what a rebuild reads. A ledger of up to `small_bytes` is always written in full.
+    pub fn ends(&self, small_bytes: u64) -> bool {
         let Self { age, whole, changes, volumes } = *self;
         let is_long = changes >= whole || volumes >= CHANGES_MAX;
         let fits_bandwidth = age >= time_for(whole);
-        whole <= small || age >= FULL_BACKUP_INTERVAL || (is_long && fits_bandwidth)
+        whole <= small_bytes || age >= FULL_BACKUP_INTERVAL || (is_long && fits_bandwidth)
     }
 }
 

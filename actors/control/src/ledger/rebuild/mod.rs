@@ -144,8 +144,8 @@ impl Ledger {
         if import.is_complete() && was_importing {
             self.record_act(Act::Rebuilt(self.incarnation));
             let first_epoch = u64::from(self.incarnation) << EPOCH_BITS;
-            for reuse in self.reuse.values_mut() {
-                reuse.epoch = reuse.epoch.max(first_epoch);
+            for dedup in self.reuse.values_mut() {
+                dedup.epoch = dedup.epoch.max(first_epoch);
             }
         }
         Ok(imported)
@@ -240,8 +240,8 @@ impl Ledger {
     /// Exports the ledger for a rebuild. Omits tokens and shares, which become void, and exports open leases as closed.
     pub fn items(&self) -> impl Iterator<Item = Item> {
         let clients = self.clients.iter().flat_map(|(id, client)| self.client_items(*id, client));
-        let reuse = self.reuse.iter().flat_map(|((repository, domain), reuse)| reuse.items(*repository, *domain));
-        clients.chain(reuse).chain(self.time.items())
+        let dedup = self.reuse.iter().flat_map(|((repository, domain), dedup)| dedup.items(*repository, *domain));
+        clients.chain(dedup).chain(self.time.items())
     }
 
     /// Exports one client. Its enrollment comes first, because the import of the other items needs it.

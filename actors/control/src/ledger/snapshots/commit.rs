@@ -37,7 +37,7 @@ impl Ledger {
         let domain = lease.domain;
         let epoch = lease.epoch;
         let at = self.time.cluster_time();
-        let unpublished = self.reuse.get(&(repository, domain)).map_or(0, |reuse| reuse.own_of(client).count());
+        let unpublished = self.reuse.get(&(repository, domain)).map_or(0, |dedup| dedup.own_of(client).count());
         if unpublished + commit.segments.len() > limits::VIEW_SEGMENTS_MAX {
             return Err(Failure::new(
                 Code::Unavailable,
@@ -70,10 +70,10 @@ impl Ledger {
         chain.snapshots.insert(commit.sequence, snapshot.with_imported(original));
 
         let tracks_usage = self.cluster_version() >= cluster_version::RETENTION;
-        let reuse = self.reuse.entry((repository, domain)).or_default();
-        reuse.queue_segments(client, &commit.segments);
+        let dedup = self.reuse.entry((repository, domain)).or_default();
+        dedup.queue_segments(client, &commit.segments);
         if tracks_usage {
-            reuse.measured.committed = reuse.measured.committed.saturating_add(commit.bytes_stored);
+            dedup.measured.committed = dedup.measured.committed.saturating_add(commit.bytes_stored);
         }
         self.sample_usage(repository, domain);
         Ok(id)

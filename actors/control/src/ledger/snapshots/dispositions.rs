@@ -1,8 +1,8 @@
 //! Dispositions of snapshots: forgetting, undeleting, pinning, expiry and purging. Level 5.
 //!
 //! Invariant: a forgotten snapshot is hidden from lists, health, attestation and the choice of a parent, and its data
-//! is kept until it is purged. A purge is final. Only a signed statement of an admin or owner forgets a snapshot that no
-//! later complete one of its series follows, and the ledger keeps every such statement.
+//! is kept until it is purged. A purge is final. Only a signed statement of an admin or owner forgets a snapshot that
+//! no later complete one of its series follows, and the ledger keeps every such statement.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -74,13 +74,13 @@ impl Client {
     fn set_disposition(&mut self, repository: &RepositoryId, sequence: u64, disposition: Option<Disposition>) {
         let Some(chain) = self.chains.get_mut(repository) else { return };
         let Some(id) = chain.snapshots.get(&sequence).map(|snapshot| snapshot.id) else { return };
-        let was = match disposition {
+        let previous = match disposition {
             Some(disposition) => chain.dispositions.insert(sequence, disposition),
             None => chain.dispositions.remove(&sequence),
         };
         let is_forgotten =
             |disposition: Option<Disposition>| disposition.is_some_and(|disposition| disposition.forgotten().is_some());
-        match (is_forgotten(was), is_forgotten(disposition)) {
+        match (is_forgotten(previous), is_forgotten(disposition)) {
             (false, true) => self.attestation.forget(repository, &id),
             (true, false) => self.attestation.attest_again(repository, sequence),
             _ => {}
@@ -139,8 +139,8 @@ fn disposition_after(
         (DispositionAction::Forget | DispositionAction::ForgetNow, _) if is_purged => Ok(disposition),
         (DispositionAction::ForgetNow, _) => forgotten(ForgottenBy::AdminNow),
         // Forgetting replaces only an expiry. A snapshot that was forgotten otherwise keeps its author and time.
-        (DispositionAction::Forget, Some(Disposition::Forgotten(known)))
-            if !matches!(known.by, ForgottenBy::Policy(_)) =>
+        (DispositionAction::Forget, Some(Disposition::Forgotten(existing)))
+            if !matches!(existing.by, ForgottenBy::Policy(_)) =>
         {
             Ok(disposition)
         }
@@ -176,8 +176,9 @@ impl Ledger {
 
         let admin = self.admin_name(&signed.author);
         let is_admin = admin.is_some();
-        let by = admin.or_else(|| self.owner_name(person?, &signed.author, &client));
-        let by = by.ok_or_else(|| Failure::denied("only an admin or the machine's owner may change its snapshots"))?;
+        let author_name = admin.or_else(|| self.owner_name(person?, &signed.author, &client));
+        let author_name = author_name
+            .ok_or_else(|| Failure::denied("only an admin or the machine's owner may change its snapshots"))?;
         let needs_admin = matches!(action, DispositionAction::ForgetNow | DispositionAction::Unpin);
         if needs_admin && !is_admin {
             return Err(Failure::denied("only an admin may remove a pin or skip the grace period"));
@@ -187,23 +188,23 @@ impl Ledger {
         }
 
         let at = self.cluster_time();
-        let holder = self.enrolled_mut(&client)?;
-        let is_retry = holder.statements.get(&number).is_some_and(|(known, _)| known == signed);
+        let client_state = self.enrolled_mut(&client)?;
+        let is_retry = client_state.statements.get(&number).is_some_and(|(known, _)| known == signed);
         if is_retry {
             return Ok(());
         }
-        if number != holder.statements.len() as u64 + 1 {
+        if number != client_state.statements.len() as u64 + 1 {
             return Err(Failure::superseded(
                 "somebody else changed this client's snapshots in the meantime: run the command again",
             ));
         }
 
-        let links = holder.check_links(&statement.replacements())?;
-        let mut wanted: BTreeSet<SnapshotId> = statement.snapshots.into_iter().collect();
+        let links = client_state.check_links(&statement.replacements())?;
+        let mut unmatched: BTreeSet<SnapshotId> = statement.snapshots.into_iter().collect();
         let mut changes = Vec::new();
-        for (repository, chain) in &holder.chains {
+        for (repository, chain) in &client_state.chains {
             for (sequence, snapshot) in &chain.snapshots {
-                if !wanted.remove(&snapshot.id) {
+                if !unmatched.remove(&snapshot.id) {
                     continue;
                 }
                 let mut current = chain.dispositions.get(sequence).copied();
@@ -216,22 +217,28 @@ impl Ledger {
                 changes.push((*repository, *sequence, disposition));
             }
         }
-        if let Some(unknown) = wanted.first() {
+        if let Some(unknown) = unmatched.first() {
             return Err(Failure::not_found(format!("this client has no snapshot {}", unknown.short())));
         }
 
         for link in &links {
-            holder.add_link(link);
+            client_state.add_link(link);
         }
         for (repository, sequence, disposition) in &changes {
-            holder.set_disposition(repository, *sequence, *disposition);
+            client_state.set_disposition(repository, *sequence, *disposition);
         }
         let owner_record = if is_admin { None } else { person.cloned() };
-        holder.statements.insert(number, (signed.clone(), owner_record));
-        let name = holder.enrollment.name.clone();
+        client_state.statements.insert(number, (signed.clone(), owner_record));
+        let name = client_state.enrollment.name.clone();
         // A pin exists nowhere else, so the ledger is backed up soon.
         self.key_changes += 1;
-        self.record_act(Act::DispositionChanged { by, client, name, action, snapshots: changes.len() as u64 });
+        self.record_act(Act::DispositionChanged {
+            by: author_name,
+            client,
+            name,
+            action,
+            snapshots: changes.len() as u64,
+        });
         Ok(())
     }
 
@@ -250,7 +257,8 @@ impl Ledger {
 
     /// Whether an admin has given up all backups of a client since this time.
     pub fn is_given_up_since(&self, client: &ClientId, since: UnixMillis) -> bool {
-        let statements = self.clients.get(client).into_iter().flat_map(|holder| holder.statements.values().rev());
+        let statements =
+            self.clients.get(client).into_iter().flat_map(|client_state| client_state.statements.values().rev());
         let of_admins = statements.filter(|(_, owner_record)| owner_record.is_none());
         let mut opened = of_admins.filter_map(|(signed, _)| DispositionStatement::open(signed).ok());
         opened.any(|statement| statement.gives_up_all_at() >= Some(since))
@@ -279,32 +287,32 @@ impl Ledger {
             by: ForgottenBy::Policy(*policy),
             purged: None,
         });
-        let holder = self.enrolled_mut(client)?;
-        let Some(chain) = holder.chains.get(repository) else { return Ok(()) };
+        let client_state = self.enrolled_mut(client)?;
+        let Some(chain) = client_state.chains.get(repository) else { return Ok(()) };
         let newest = chain.newest_complete();
         let is_expired =
             |forgotten: &Forgotten| matches!(forgotten.by, ForgottenBy::Policy(_)) && forgotten.purged.is_none();
 
         // Retention names each snapshot by its original.
         let replacements = chain.replacements();
-        let current = |original: &u64| replacements.get(original).copied().unwrap_or(*original);
-        let standing_in: BTreeSet<u64> = replacements.values().copied().collect();
+        let current_of = |original: &u64| replacements.get(original).copied().unwrap_or(*original);
+        let replacement_sequences: BTreeSet<u64> = replacements.values().copied().collect();
 
         let mut changes = Vec::new();
-        for sequence in restore.iter().map(current) {
+        for sequence in restore.iter().map(current_of) {
             if chain.forgotten(sequence).is_some_and(is_expired) {
                 changes.push((sequence, None));
             }
         }
-        for original in expire.iter().filter(|sequence| !standing_in.contains(sequence)) {
-            let sequence = current(original);
+        for original in expire.iter().filter(|sequence| !replacement_sequences.contains(sequence)) {
+            let sequence = current_of(original);
             let is_pinned_or_forgotten = chain.dispositions.contains_key(&sequence);
             if !is_pinned_or_forgotten && chain.is_followed(*original, &newest) {
                 changes.push((sequence, Some(disposition)));
             }
         }
         for (sequence, disposition) in changes {
-            holder.set_disposition(repository, sequence, disposition);
+            client_state.set_disposition(repository, sequence, disposition);
         }
         Ok(())
     }
@@ -354,7 +362,10 @@ impl Ledger {
 
     /// Sequence numbers of a client's forgotten snapshots that may be purged at `now`.
     pub fn purgeable(&self, client: &ClientId, repository: &RepositoryId, now: UnixMillis) -> BTreeSet<u64> {
-        self.clients.get(client).map(|holder| holder.purgeable(repository, &self.time, now)).unwrap_or_default()
+        self.clients
+            .get(client)
+            .map(|client_state| client_state.purgeable(repository, &self.time, now))
+            .unwrap_or_default()
     }
 
     /// The disposition of a snapshot.
@@ -375,13 +386,13 @@ impl Ledger {
 
     /// The number of statements about a client's snapshots.
     pub fn statements(&self, client: &ClientId) -> u64 {
-        self.clients.get(client).map_or(0, |holder| holder.statements.len() as u64)
+        self.clients.get(client).map_or(0, |client_state| client_state.statements.len() as u64)
     }
 
     /// The snapshots that a client's open shares read, as far as it has named them.
     pub fn shared_snapshots(&self, client: &ClientId, now: UnixMillis) -> BTreeSet<SnapshotId> {
-        let Some(holder) = self.clients.get(client) else { return BTreeSet::new() };
-        holder.shares.open(now).filter_map(|guest| holder.holds.shared.get(guest)).copied().collect()
+        let Some(client_state) = self.clients.get(client) else { return BTreeSet::new() };
+        client_state.shares.open(now).filter_map(|guest| client_state.holds.shared.get(guest)).copied().collect()
     }
 
     /// The time at which a client's recovery kit last gave it new keys.

@@ -27,7 +27,8 @@ use crate::ledger::{HistoryEntry, Ledger, LogPosition, index::publish::Reuse, is
 const POSITION_BITS: u32 = 16;
 const _: () = assert!(limits::COMMANDS_PER_ENTRY_MAX <= LeaseId::CLAIM as usize);
 
-/// A lease that has not ended. Its view is not stored, but derived from `epoch`, `index` and the client's chain.
+/// A lease that has not ended. Its view is not stored, but derived from `suspect_epoch`, `log_index` and the client's
+/// chain.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenLease {
     /// Its id.
@@ -118,7 +119,7 @@ impl Chain {
 
     /// The lease that was granted for this attempt, if the attempt is recent enough to be kept.
     fn granted_for(&self, attempt: &AttemptId) -> Option<LeaseId> {
-        self.attempts.iter().rev().find(|(known, _)| known == attempt).map(|(_, lease)| *lease)
+        self.attempts.iter().rev().find(|(recorded, _)| recorded == attempt).map(|(_, lease)| *lease)
     }
 
     pub fn newest(&self) -> Option<&SnapshotRecord> {
@@ -222,18 +223,18 @@ impl Ledger {
         let LeaseRequest { client, repository, series, attempt, after } = request;
         let id = self.lease_id(log_position)?;
         let has_rewrites = self.cluster_version() >= cluster_version::REWRITES;
-        let Some(holder) = self.clients.get_mut(client).map(Arc::make_mut) else {
+        let Some(client_state) = self.clients.get_mut(client).map(Arc::make_mut) else {
             return Err(Failure::denied(format!("client {} is not enrolled: enroll it first", client.short())));
         };
-        let domain = holder.enrollment.domain;
-        let never_stored = holder.attestation.never_stored(repository);
-        let chain = holder.chains.entry(*repository).or_default();
-        let reuse = self.reuse.entry((*repository, domain)).or_default();
+        let domain = client_state.enrollment.domain;
+        let never_stored = client_state.attestation.never_stored(repository);
+        let chain = client_state.chains.entry(*repository).or_default();
+        let dedup = self.reuse.entry((*repository, domain)).or_default();
 
         if let Some(granted) = chain.granted_for(attempt) {
             probe::sometimes("a lease is asked for again, by the same attempt");
             return match &chain.lease {
-                Some(lease) if lease.id == granted && lease.series == *series => Ok(with_view(lease, chain, reuse)),
+                Some(lease) if lease.id == granted && lease.series == *series => Ok(with_view(lease, chain, dedup)),
                 Some(lease) if lease.id == granted => {
                     Err(Failure::invalid("this lease request was already used for another series"))
                 }
@@ -247,7 +248,7 @@ impl Ledger {
         }
         // A backup that slept through a prune may rely on chunks that it reused before, and that no snapshot holds.
         let has_missed_prune = after.is_some_and(|after| {
-            Some(after) < reuse.pruning.state.fence
+            Some(after) < dedup.pruning.state.fence
                 && !chain.visible().rev().any(|snapshot| snapshot.commit.lease == after)
         });
         if has_missed_prune {
@@ -269,7 +270,7 @@ impl Ledger {
             domain,
             granted: now,
             expires: now.plus_secs(limits::LEASE_SECS_MAX),
-            epoch: reuse.epoch,
+            epoch: dedup.epoch,
             index: log_position.index,
             series: *series,
             parent,
@@ -281,7 +282,7 @@ impl Ledger {
         if let Some(closed) = chain.open(*attempt, lease.clone()) {
             self.open.remove(&closed);
         }
-        let granted = with_view(&lease, chain, reuse);
+        let granted = with_view(&lease, chain, dedup);
         self.open.insert(id, (*client, *repository));
         Ok(granted)
     }
@@ -327,8 +328,8 @@ impl Ledger {
     /// replaced. Objects that have become suspect since are listed too, which only prevents a bad reuse.
     pub fn view(&self, lease: &OpenLease) -> Option<View> {
         let chain = self.clients.get(&lease.client)?.chains.get(&lease.repository)?;
-        let reuse = self.reuse.get(&(lease.repository, lease.domain))?;
-        Some(with_view(lease, chain, reuse).view)
+        let dedup = self.reuse.get(&(lease.repository, lease.domain))?;
+        Some(with_view(lease, chain, dedup).view)
     }
 
     /// The newest snapshots of a client in a repository, the last first.
@@ -362,14 +363,14 @@ impl Ledger {
 }
 
 /// The lease as its client receives it, with the view: the list of stored data that its backup may reuse.
-fn with_view(lease: &OpenLease, chain: &Chain, reuse: &Reuse) -> Lease {
+fn with_view(lease: &OpenLease, chain: &Chain, dedup: &Reuse) -> Lease {
     Lease {
         id: lease.id,
         repository: lease.repository,
         domain: lease.domain,
         granted: lease.granted,
         expires: lease.expires,
-        view: reuse.view(&lease.client, lease.epoch, lease.index, &chain.left),
+        view: dedup.view(&lease.client, lease.epoch, lease.index, &chain.left),
         series: lease.series,
         parent: lease.parent,
         parent_complete: lease.parent_complete,

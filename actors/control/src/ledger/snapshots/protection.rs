@@ -32,14 +32,14 @@ impl Ledger {
         self.protection_by(client, |_| true)
     }
 
-    /// Summarizes the series that `is_selected` accepts. `incomplete` still counts the snapshots of all series.
+    /// Summarizes the series that `is_selected` accepts. `incomplete_count` still counts the snapshots of all series.
     pub fn protection_by(&self, client: &ClientId, is_selected: impl Fn(&SeriesId) -> bool) -> Protection {
-        let mut protection = Protection::default();
+        let mut summary = Protection::default();
         let mut newest_incomplete = None;
-        let Some(holder) = self.clients.get(client) else { return protection };
-        for (repository, chain) in &holder.chains {
-            let incomplete = self.incomplete_in(holder, repository);
-            protection.incomplete += incomplete.len() as u64;
+        let Some(client_state) = self.clients.get(client) else { return summary };
+        for (repository, chain) in &client_state.chains {
+            let incomplete = self.incomplete_in(client_state, repository);
+            summary.incomplete += incomplete.len() as u64;
             let last_backups = LazyCell::new(|| chain.last_backup_times());
 
             let finished = chain.visible().rev().filter(|snapshot| snapshot.commit.complete);
@@ -50,28 +50,29 @@ impl Ledger {
                     continue;
                 }
 
-                if taken_at > protection.newest {
-                    protection.newest = taken_at;
-                    protection.is_present = self.is_attested(holder, repository, snapshot);
+                if taken_at > summary.newest {
+                    summary.newest = taken_at;
+                    summary.is_present = self.is_attested(client_state, repository, snapshot);
                 }
                 // Whatever was committed before the newest backup was also taken before it.
                 if snapshot.imported().is_none() {
-                    protection.newest_own = protection.newest_own.max(taken_at);
+                    summary.newest_own = summary.newest_own.max(taken_at);
                     break;
                 }
-                // A rewritten snapshot stands for its forgotten original, but cannot claim a later time than any backup.
+                // A rewritten snapshot stands for its forgotten original, but cannot claim a later time than any
+                // backup.
                 let backup_at = last_backups.get(&snapshot.commit.series).map(|at| self.corrected(*at));
-                protection.newest_own = protection.newest_own.max(taken_at.min(backup_at));
+                summary.newest_own = summary.newest_own.max(taken_at.min(backup_at));
             }
         }
-        Protection { is_behind: newest_incomplete > protection.newest, ..protection }
+        Protection { is_behind: newest_incomplete > summary.newest, ..summary }
     }
 
     /// Whether an attestation result that is still valid covers this snapshot.
-    fn is_attested(&self, holder: &Client, repository: &RepositoryId, snapshot: &SnapshotRecord) -> bool {
-        let Some(attest) = holder.attestation.result(repository) else { return false };
-        let is_valid = match self.reuse(repository, &holder.enrollment.domain) {
-            Some(reuse) => reuse.oldest_valid_epoch().is_some_and(|oldest| attest.epoch >= oldest),
+    fn is_attested(&self, client_state: &Client, repository: &RepositoryId, snapshot: &SnapshotRecord) -> bool {
+        let Some(attest) = client_state.attestation.result(repository) else { return false };
+        let is_valid = match self.reuse(repository, &client_state.enrollment.domain) {
+            Some(dedup) => dedup.oldest_valid_epoch().is_some_and(|oldest| attest.epoch >= oldest),
             None => true,
         };
         is_valid && attest.through >= snapshot.commit.sequence

@@ -104,8 +104,8 @@ impl Client {
             }
         }
         let find = |id: &SnapshotId| {
-            let found = records.get(id).copied();
-            found.ok_or_else(|| Failure::not_found(format!("this client has no snapshot {}", id.short())))
+            let record = records.get(id).copied();
+            record.ok_or_else(|| Failure::not_found(format!("this client has no snapshot {}", id.short())))
         };
 
         let mut links: Vec<Link> = Vec::new();

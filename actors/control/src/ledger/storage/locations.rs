@@ -3,7 +3,8 @@
 //! A location is the primary of a storage or one of its copies. A round brings a copy up to date, and a claim is a
 //! leader's exclusive right to work on a location.
 //!
-//! Invariant: only the last claim of a location takes steps, and a request is answered only by a run that began after it.
+//! Invariant: only the last claim of a location takes steps, and a request is answered only by a run that began after
+//! it.
 
 use std::collections::BTreeSet;
 
@@ -227,25 +228,25 @@ impl Ledger {
     /// The progress of pruning in a repository, as far as it invalidates a listing.
     pub fn prune_generation(&self, repository: &RepositoryId) -> PruneGeneration {
         let domains = self.reuse.iter().filter(|((stored_in, _), _)| stored_in == repository);
-        let generations = domains.map(|(_, reuse)| DomainGeneration {
-            purged: reuse.pruning.totals().snapshots,
-            fence: reuse.pruning.state.fence,
-            is_waiting: reuse.pruning.batch().is_some_and(|batch| matches!(batch.phase, Phase::Fenced(_))),
+        let generations = domains.map(|(_, dedup)| DomainGeneration {
+            purged: dedup.pruning.totals().snapshots,
+            fence: dedup.pruning.state.fence,
+            is_waiting: dedup.pruning.batch().is_some_and(|batch| matches!(batch.phase, Phase::Fenced(_))),
         });
         PruneGeneration(generations.filter(|domain| domain.purged > 0 || domain.fence.is_some()).collect())
     }
 
     /// Whether a prune may have deleted this object on purpose.
     pub fn may_be_pruned(&self, repository: &RepositoryId, domain: &DomainId, key: &ObjectKey) -> bool {
-        self.reuse(repository, domain).is_some_and(|reuse| reuse.may_be_deleted(key))
+        self.reuse(repository, domain).is_some_and(|dedup| dedup.may_be_deleted(key))
     }
 
     /// The objects that the primary must have, apart from packs: the index segments in use, and the commits of the
     /// unpurged snapshots.
     pub fn required_objects(&self, repository: &RepositoryId) -> BTreeSet<ObjectKey> {
         let mut required = Vec::new();
-        for ((_, domain), reuse) in self.reuse.iter().filter(|((stored_in, _), _)| stored_in == repository) {
-            required.extend(reuse.segments_in_use().into_iter().map(|name| ObjectPrefix::Index(*domain).object(name)));
+        for ((_, domain), dedup) in self.reuse.iter().filter(|((stored_in, _), _)| stored_in == repository) {
+            required.extend(dedup.segments_in_use().into_iter().map(|name| ObjectPrefix::Index(*domain).object(name)));
             for member in self.mark_input(repository, domain, &[]).into_iter().flat_map(|input| input.members) {
                 let roots = member.roots.iter().filter(|root| !root.was_purged);
                 required.extend(roots.map(|root| ObjectPrefix::Snapshot(member.client).object(root.object)));
@@ -254,13 +255,14 @@ impl Ledger {
         required.into_iter().collect()
     }
 
-    /// Keeps the segments that a client may learn of: its own, and published ones that are not private to another member.
+    /// Keeps the segments that a client may learn of: its own, and published ones that are not private to another
+    /// member.
     pub fn retain_usable_segments(&self, client: &ClientId, repository: &RepositoryId, segments: &mut Vec<ObjectName>) {
         let own_segments: BTreeSet<_> =
             self.history_in(client, repository).flat_map(|snapshot| &snapshot.commit.segments).collect();
-        let reuse = self.enrollment(client).and_then(|enrollment| self.reuse(repository, &enrollment.domain));
+        let dedup = self.enrollment(client).and_then(|enrollment| self.reuse(repository, &enrollment.domain));
         segments.retain(|name| {
-            let scope = reuse.and_then(|reuse| reuse.published().get(name)?.scope);
+            let scope = dedup.and_then(|dedup| dedup.published().get(name)?.scope);
             // Published segments are named after the publisher's claim.
             let is_published_for_client = name.lease.is_claim() && scope.is_none_or(|scope| scope == *client);
             own_segments.contains(name) || is_published_for_client

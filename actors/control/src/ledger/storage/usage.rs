@@ -50,12 +50,12 @@ impl Ledger {
                 }
             }
             Measurement::Domain { request, result } => {
-                let reuse = self.reuse_mut(repository, domain)?;
-                reuse.pruning.state.measure.take_if(|(number, _)| number == request);
-                reuse.measured.error = result.as_ref().err().map(|error| bounded(error));
+                let dedup = self.reuse_mut(repository, domain)?;
+                dedup.pruning.state.measure.take_if(|(number, _)| number == request);
+                dedup.measured.error = result.as_ref().err().map(|error| bounded(error));
                 if let Ok(usage) = result {
                     let blocked = usage.blocked.as_deref().map(bounded);
-                    reuse.measured.usage = Some(Usage { blocked, ..**usage });
+                    dedup.measured.usage = Some(Usage { blocked, ..**usage });
                     self.sample_usage(*repository, *domain);
                 }
             }
@@ -80,9 +80,9 @@ impl Ledger {
 
     /// The bytes that count against a domain's quota, in all repositories.
     pub fn bytes_of_domain(&self, domain: &DomainId) -> u64 {
-        let bytes = self.reuse.iter().filter(|((_, member), _)| member == domain).map(|(_, reuse)| {
-            let live = reuse.usage().map_or(0, |usage| usage.live);
-            live.saturating_add(reuse.committed_since_measurement())
+        let bytes = self.reuse.iter().filter(|((_, member), _)| member == domain).map(|(_, dedup)| {
+            let live = dedup.usage().map_or(0, |usage| usage.live);
+            live.saturating_add(dedup.committed_since_measurement())
         });
         bytes.fold(0, u64::saturating_add)
     }

@@ -3,7 +3,7 @@
 //! There is one *entry* per orchestrator, an address list in this order:
 //!
 //! 1. its public addresses;
-//! 2. the `PROTECTED` addresses at which it last proved its key (announced ones, until there are that many);
+//! 2. the `PROTECTED_ADDRESSES` addresses at which it last proved its key (announced ones, until there are that many);
 //! 3. the addresses that it announces now, then older ones while there is room;
 //! 4. the keyset's address, which identifies the entry in saved lists and tokens.
 //!
@@ -58,30 +58,30 @@ impl AddressBook {
         }
     }
 
-    /// The entries that replace the `known` ones. They are unchanged until there is a keyset.
-    pub fn entries(&self, known: &[String]) -> Vec<String> {
+    /// The entries that replace the `known_entries`. They are unchanged until there is a keyset.
+    pub fn entries(&self, known_entries: &[String]) -> Vec<String> {
         if self.roster.is_empty() {
-            return known.to_vec();
+            return known_entries.to_vec();
         }
-        self.roster(known).iter().map(addresses::with_public).collect()
+        self.roster(known_entries).iter().map(addresses::with_public).collect()
     }
 
     /// The orchestrators, each with all its addresses except the keyset's public one.
-    pub fn roster(&self, known: &[String]) -> Vec<Orchestrator> {
+    pub fn roster(&self, known_entries: &[String]) -> Vec<Orchestrator> {
         self.roster
             .iter()
-            .map(|node| Orchestrator { address: self.addresses_of(node, known), ..node.clone() })
+            .map(|node| Orchestrator { address: self.addresses_of(node, known_entries), ..node.clone() })
             .collect()
     }
 
-    /// Builds one orchestrator's address list from its last handshake, the `known` entries and its announcement. A
+    /// Builds one orchestrator's address list from its last handshake, the `known_entries` and its announcement. A
     /// known address at which another orchestrator has since proved its key is dropped.
-    fn addresses_of(&self, node: &Orchestrator, known: &[String]) -> String {
+    fn addresses_of(&self, node: &Orchestrator, known_entries: &[String]) -> String {
         let keyset_public = node.public_address().map(|url| url.to_string());
         let proved = self.proved.get(&node.key).filter(|address| Some(*address) != keyset_public.as_ref());
         let proved = proved.map(String::as_str);
 
-        let mut kept = local_addresses(known, &node.address);
+        let mut kept = local_addresses(known_entries, &node.address);
         kept.retain(|address| !self.proved.iter().any(|(key, proved)| *key != node.key && proved == address));
         let announced = self.announced.get(&node.key).into_iter().flatten().map(String::as_str);
         let local = combine(proved.filter(|address| !is_public(address)), kept, announced, &node.address);

@@ -66,27 +66,27 @@ pub fn of(orchestrator: &Orchestrator, last_record: Option<&NodeAddress>) -> Str
 
 /// Candidate addresses for an unreachable node that has connected from `from`. Its known ports are tried on that host
 /// as well, because NAT may have changed the source port.
-pub fn candidates_from(from: SocketAddr, known: &str) -> String {
+pub fn candidates_from(from: SocketAddr, known_addresses: &str) -> String {
     let host = match from {
         SocketAddr::V4(from) => from.ip().to_string(),
         SocketAddr::V6(from) => format!("[{}]", from.ip()),
     };
-    let ports = each(known).filter_map(|address| Some(format!("{host}:{}", address.rsplit_once(':')?.1)));
+    let ports = each(known_addresses).filter_map(|address| Some(format!("{host}:{}", address.rsplit_once(':')?.1)));
     let candidates: Vec<String> = ports.chain([from.to_string()]).collect();
     join(candidates.iter().map(String::as_str))
 }
 
-/// Whether a majority of a node's `others` peers report that they reach it at `at`.
-pub fn is_agreed(sightings: &BTreeMap<NodeId, String>, at: &str, others: usize) -> bool {
-    sightings.values().filter(|seen| *seen == at).count() > others / 2
+/// Whether a majority of a node's `peer_count` peers report that they reach it at `address`.
+pub fn is_agreed(sightings: &BTreeMap<NodeId, String>, address: &str, peer_count: usize) -> bool {
+    sightings.values().filter(|seen| *seen == address).count() > peer_count / 2
 }
 
-/// Classifies an own address `at` that no majority of the peers reports. It is disputed if any of their `sightings`
+/// Classifies an own `address` that no majority of the peers reports. It is disputed if any of their `sightings`
 /// names another address, and otherwise unconfirmed.
-pub fn minority_report<'a>(sightings: &'a BTreeMap<NodeId, String>, at: &'a str) -> OwnAddress<'a> {
-    match sightings.values().find(|seen| *seen != at) {
-        Some(other) => OwnAddress::Disputed(at, other),
-        None => OwnAddress::Unconfirmed(at),
+pub fn minority_report<'a>(sightings: &'a BTreeMap<NodeId, String>, address: &'a str) -> OwnAddress<'a> {
+    match sightings.values().find(|seen| *seen != address) {
+        Some(other) => OwnAddress::Disputed(address, other),
+        None => OwnAddress::Unconfirmed(address),
     }
 }
 
@@ -102,8 +102,8 @@ pub enum OwnAddress<'a> {
     Disputed(&'a str, &'a str),
 }
 
-/// The address record that an orchestrator should announce, if it differs from its last one (`last_record`). `named` comes
-/// from its configuration. An unconfirmed address is announced beside the last proved one.
+/// The address record that an orchestrator should announce, if it differs from its last one (`last_record`). `named`
+/// comes from its configuration. An unconfirmed address is announced beside the last proved one.
 pub fn announcement(
     own: &Orchestrator,
     last_record: Option<&NodeAddress>,
@@ -122,7 +122,7 @@ pub fn announcement(
         }
     };
 
-    let is_in_keyset = |address: &str| each(&own.address).any(|known| known == address);
+    let is_in_keyset = |address: &str| each(&own.address).any(|listed| listed == address);
     let named = named.filter(|address| !is_in_keyset(address));
     let seen = seen.filter(|address| !is_in_keyset(address) && Some(*address) != named);
     let earlier = earlier.filter(|address| Some(*address) != named && Some(*address) != seen);

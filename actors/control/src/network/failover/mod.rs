@@ -67,7 +67,7 @@ impl Candidates {
                 });
             }
         }
-        self.working = self.working.take().filter(|address| kept.iter().any(|c| c.address == *address));
+        self.working = self.working.take().filter(|address| kept.iter().any(|candidate| candidate.address == *address));
         self.candidates = kept;
     }
 

@@ -1,8 +1,8 @@
 //! Allocation of the few connection slots for unauthenticated peers.
 //!
 //! Invariant: the limit is never exceeded. A newcomer evicts a peer at once if that peer's network, or its address
-//! within the same network, holds more slots. Among equals a slot is safe for `TERM`, so an admitted peer has time to
-//! finish, and one address cannot force endless handshakes.
+//! within the same network, holds more slots. Among equals a slot is safe for `EVICTION_GRACE`, so an admitted peer has
+//! time to finish, and one address cannot force endless handshakes.
 
 #[cfg(test)]
 mod tests;
@@ -80,12 +80,12 @@ impl<T> Slots<T> {
     }
 
     /// Grants a slot to a peer. Returns `None` if all are occupied and no holder can be evicted.
-    pub fn take(&mut self, by: T, address: IpAddr, now: Duration) -> Option<Slot<T>> {
-        let from = Origin::of(address);
-        let evicted = if self.is_full() { self.give_back(self.eviction_victim(from, now)?) } else { None };
+    pub fn take(&mut self, holder: T, address: IpAddr, now: Duration) -> Option<Slot<T>> {
+        let origin = Origin::of(address);
+        let evicted = if self.is_full() { self.give_back(self.eviction_victim(origin, now)?) } else { None };
         let number = self.next;
         self.next += 1;
-        self.taken.insert(number, Taken { by, from, since: now });
+        self.taken.insert(number, Taken { by: holder, from: origin, since: now });
         Some(Slot { number, evicted })
     }
 
@@ -94,9 +94,9 @@ impl<T> Slots<T> {
         self.taken.remove(&number).map(|taken| taken.by)
     }
 
-    /// Frees the slots of the holders for which `needs` is false.
-    pub fn retain(&mut self, needs: impl Fn(&T) -> bool) {
-        self.taken.retain(|_, taken| needs(&taken.by));
+    /// Frees the slots of the holders for which `is_needed` is false.
+    pub fn retain(&mut self, is_needed: impl Fn(&T) -> bool) {
+        self.taken.retain(|_, slot| is_needed(&slot.by));
     }
 
     /// The slot to evict for a newcomer: the oldest eligible one from the origin that holds the most. Returns `None` if
@@ -104,24 +104,24 @@ impl<T> Slots<T> {
     fn eviction_victim(&self, newcomer: Origin, now: Duration) -> Option<u64> {
         let mut networks = BTreeMap::new();
         let mut addresses = BTreeMap::new();
-        for from in self.taken.values().map(|taken| taken.from).chain([newcomer]) {
-            *networks.entry(from.network).or_insert(0_usize) += 1;
-            *addresses.entry(from).or_insert(0_usize) += 1;
+        for origin in self.taken.values().map(|slot| slot.from).chain([newcomer]) {
+            *networks.entry(origin.network).or_insert(0_usize) += 1;
+            *addresses.entry(origin).or_insert(0_usize) += 1;
         }
-        let slots_held = |from: Origin| (networks.get(&from.network), addresses.get(&from));
-        let compare_to_newcomer = |from: Origin| {
-            if from.network == newcomer.network {
-                slots_held(from).1.cmp(&slots_held(newcomer).1)
+        let slots_held = |origin: Origin| (networks.get(&origin.network), addresses.get(&origin));
+        let compare_to_newcomer = |origin: Origin| {
+            if origin.network == newcomer.network {
+                slots_held(origin).1.cmp(&slots_held(newcomer).1)
             } else {
-                slots_held(from).0.cmp(&slots_held(newcomer).0)
+                slots_held(origin).0.cmp(&slots_held(newcomer).0)
             }
         };
-        let is_evictable = |taken: &Taken<T>| match compare_to_newcomer(taken.from) {
+        let is_evictable = |slot: &Taken<T>| match compare_to_newcomer(slot.from) {
             Ordering::Greater => true,
-            Ordering::Equal => now.saturating_sub(taken.since) >= TERM,
+            Ordering::Equal => now.saturating_sub(slot.since) >= TERM,
             Ordering::Less => false,
         };
-        let evictable = self.taken.iter().filter(|(_, taken)| is_evictable(taken));
-        evictable.max_by_key(|(number, taken)| (slots_held(taken.from), Reverse(**number))).map(|(number, _)| *number)
+        let evictable = self.taken.iter().filter(|(_, slot)| is_evictable(slot));
+        evictable.max_by_key(|(number, slot)| (slots_held(slot.from), Reverse(**number))).map(|(number, _)| *number)
     }
 }

@@ -25,21 +25,22 @@ pub struct Contradiction {
 /// The contradictions that a change causes.
 pub(super) fn findings(old: &Effective<'_>, new: &Effective<'_>) -> Vec<Finding> {
     let existing = old.contradictions();
-    let mut found = new.contradictions();
-    found.retain(|finding| !existing.contains(finding));
-    found
+    let mut new_findings = new.contradictions();
+    new_findings.retain(|finding| !existing.contains(finding));
+    new_findings
 }
 
 impl Effective<'_> {
     fn contradictions(&self) -> Vec<Finding> {
         let finding = |contradiction, job| Finding { effect: Effect::Contradicts(contradiction), job };
-        let mut found = Vec::from_iter(self.upgrade_below_minimum().map(|it| finding(it, None)));
+        let mut findings =
+            Vec::from_iter(self.upgrade_below_minimum().map(|contradiction| finding(contradiction, None)));
         for job in &self.jobs {
             for contradiction in [self.late_between_runs(job), self.unread_ignore_files(job)].into_iter().flatten() {
-                found.push(finding(contradiction, self.has_named_jobs().then(|| job.name.clone())));
+                findings.push(finding(contradiction, self.has_named_jobs().then(|| job.name.clone())));
             }
         }
-        found
+        findings
     }
 
     /// Finds an `upgrade` that applies to this machine and is older than its `least_version` or `wanted_version`.

@@ -31,11 +31,11 @@ type Reviewed = BTreeMap<(Vec<String>, Vec<String>, bool), Vec<Finding>>;
 
 /// The warnings for machines that are given by their layers before and after a change.
 pub(super) fn warnings<'a>(machines: impl Iterator<Item = &'a [Layers; 2]>, fleet: Option<&Fleet<'_>>) -> Vec<String> {
-    let mut reviewed = Reviewed::new();
+    let mut cache = Reviewed::new();
     let mut warnings = BTreeSet::new();
     for [old, new] in machines.filter(|[old, new]| old != new) {
-        let old_findings = findings(old, fleet, &mut reviewed);
-        let new_findings = findings(new, fleet, &mut reviewed);
+        let old_findings = findings(old, fleet, &mut cache);
+        let new_findings = findings(new, fleet, &mut cache);
         warnings.extend(
             new_findings.into_iter().filter(|(finding, _)| !old_findings.contains_key(finding)).map(|(_, text)| text),
         );
@@ -65,8 +65,8 @@ pub(super) fn emptying(layers: &Layers, source: &str) -> Option<String> {
 }
 
 /// The findings for one machine, each with its wording.
-fn findings(layers: &Layers, fleet: Option<&Fleet<'_>>, reviewed: &mut Reviewed) -> BTreeMap<Finding, String> {
-    let mut found = BTreeMap::new();
+fn findings(layers: &Layers, fleet: Option<&Fleet<'_>>, cache: &mut Reviewed) -> BTreeMap<Finding, String> {
+    let mut wordings = BTreeMap::new();
     let mut sources = Vec::new();
     let mut lists = vec![List { job: JobName::main(), section: None, resolved: layers.resolve() }];
     for job in layers.jobs() {
@@ -74,7 +74,7 @@ fn findings(layers: &Layers, fleet: Option<&Fleet<'_>>, reviewed: &mut Reviewed)
         for source in resolved.texts("sources") {
             if let Some(pattern) = emptying(&job.layers, &source) {
                 let finding = Finding::LeavesNothing { pattern, directory: crate::policy::shown_value(&source) };
-                found.insert(finding.clone(), finding.to_string());
+                wordings.insert(finding.clone(), finding.to_string());
             }
             sources.push(source);
         }
@@ -89,12 +89,11 @@ fn findings(layers: &Layers, fleet: Option<&Fleet<'_>>, reviewed: &mut Reviewed)
     for list in lists {
         let starts = list.section.clone().map_or_else(|| sources.clone(), |section| vec![section]);
         let key = (list.resolved.values().exclude, starts, layers.system.ignores_case());
-        for finding in reviewed.entry(key).or_insert_with_key(|(texts, starts, _)| review(texts, starts, layers.system))
-        {
-            found.entry(finding.clone()).or_insert_with(|| list.wording(finding, fleet));
+        for finding in cache.entry(key).or_insert_with_key(|(texts, starts, _)| review(texts, starts, layers.system)) {
+            wordings.entry(finding.clone()).or_insert_with(|| list.wording(finding, fleet));
         }
     }
-    found
+    wordings
 }
 
 /// Reviews a list that applies below the directories `starts`, which may have wildcards.

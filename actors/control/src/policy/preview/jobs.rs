@@ -40,15 +40,15 @@ pub enum OverlapCure {
 
 /// Compares the jobs before and after a change. On a machine without named jobs, no finding names a job.
 pub(super) fn findings(old: &Effective<'_>, new: &Effective<'_>) -> Vec<Finding> {
-    let mut found = Vec::new();
+    let mut findings = Vec::new();
     for job in &new.jobs {
         let name = new.has_named_jobs().then(|| job.name.clone());
-        found.extend(effects_on(job, old, new).into_iter().map(|effect| Finding { effect, job: name.clone() }));
+        findings.extend(effects_on(job, old, new).into_iter().map(|effect| Finding { effect, job: name.clone() }));
     }
     for job in old.jobs.iter().filter(|job| new.job(&job.name).is_none()) {
-        found.push(Finding { effect: Effect::RemovesJob, job: Some(job.name.clone()) });
+        findings.push(Finding { effect: Effect::RemovesJob, job: Some(job.name.clone()) });
     }
-    found
+    findings
 }
 
 /// The effects of a change on one job of the `new` policy: new obstacles, changed settings or the job's creation, and
@@ -74,7 +74,7 @@ fn effects_on(job: &EffectiveJob, old: &Effective<'_>, new: &Effective<'_>) -> V
     for outer in new.jobs.iter().filter(|outer| outer.name != job.name) {
         let existing = earlier.zip(old.job(&outer.name)).map(|(inner, outer)| shared_sources(inner, outer));
         let mut shared = shared_sources(job, outer);
-        shared.retain(|source| existing.iter().flatten().all(|known| known.text != source.text));
+        shared.retain(|source| existing.iter().flatten().all(|earlier_source| earlier_source.text != source.text));
         effects.extend(overlaps(&shared, job, outer, new));
     }
     effects
@@ -95,12 +95,12 @@ fn changed_settings(old: &EffectiveJob, new: &EffectiveJob) -> Option<Effect> {
 
 /// The sources of a job that a new exclusion names in vain.
 fn excluded_sources(old: &EffectiveJob, new: &EffectiveJob, machine: &Effective<'_>) -> Vec<Effect> {
-    let known = old.resolved.texts("exclude");
-    let of_machine = machine.resolved.texts("exclude");
+    let old_patterns = old.resolved.texts("exclude");
+    let machine_patterns = machine.resolved.texts("exclude");
     let main = if new.name.is_main() { None } else { machine.job(&JobName::main()) };
 
     let mut effects = Vec::new();
-    for pattern in new.resolved.items("exclude").iter().filter(|pattern| !known.contains(&pattern.text)) {
+    for pattern in new.resolved.items("exclude").iter().filter(|pattern| !old_patterns.contains(&pattern.text)) {
         let Origin::Policy(pattern_layer, _) = &pattern.origin else { continue };
         // The matches of a wildcard can be excluded.
         let is_named = |source: &&Item| {
@@ -109,7 +109,7 @@ fn excluded_sources(old: &EffectiveJob, new: &EffectiveJob, machine: &Effective<
         };
         let Some(source) = new.sources().iter().find(is_named) else { continue };
         // Such an exclusion is meant for main, and a named job only inherits it.
-        if of_machine.contains(&pattern.text) && main.is_some_and(|main| main.covers(&source.text)) {
+        if machine_patterns.contains(&pattern.text) && main.is_some_and(|main| main.covers(&source.text)) {
             continue;
         }
 
@@ -193,12 +193,13 @@ fn keeps_as_much(inner: &EffectiveJob, outer: &EffectiveJob, machine: &Effective
         let gap = job.values.backups(&machine.client.enrollment.client, TimeZone::UTC).gap_max();
         gap.unwrap_or(Duration::MAX)
     };
-    let [own, other] = [inner, outer].map(|job| Keep::of(&job.values));
-    let has_periods = own.periods.iter().zip(other.periods).all(|(own, other)| *own >= other);
-    let has_rules = !other.is_off() && has_periods && own.last >= other.last && own.within >= other.within;
+    let [of_inner, of_outer] = [inner, outer].map(|job| Keep::of(&job.values));
+    let has_periods = of_inner.periods.iter().zip(of_outer.periods).all(|(of_inner, of_outer)| *of_inner >= of_outer);
+    let has_rules =
+        !of_outer.is_off() && has_periods && of_inner.last >= of_outer.last && of_inner.within >= of_outer.within;
 
     // Without any rule, nothing expires.
-    let keeps_as_long = own.is_off() || has_rules;
+    let keeps_as_long = of_inner.is_off() || has_rules;
     keeps_as_long && longest_gap(inner) <= longest_gap(outer) && !inner.layers.may_exclude_more_than(&outer.layers)
 }
 

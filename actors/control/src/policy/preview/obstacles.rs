@@ -77,30 +77,30 @@ impl Effective<'_> {
     /// Every obstacle that stops the backups of one job, or may stop them. Those of the whole machine are in
     /// `obstacles`. Each `before` hook may stop the job, because the preview does not know which hooks are installed.
     pub(super) fn job_obstacles(&self, job: &EffectiveJob) -> Vec<Effect> {
-        let mut found = Vec::new();
+        let mut effects = Vec::new();
         if !job.name.is_main() {
-            found.extend(self.too_old_for_jobs());
+            effects.extend(self.too_old_for_jobs());
         }
 
         if job.sources().is_empty() {
-            found.push(Effect::Stops(Obstacle::NoSources));
+            effects.push(Effect::Stops(Obstacle::NoSources));
         } else if job.sources().iter().all(|source| emptying(&job.layers, &source.text).is_some()) {
-            found.push(Effect::Stops(Obstacle::AllExcluded));
+            effects.push(Effect::Stops(Obstacle::AllExcluded));
         }
 
         let timetable = job.values.backups(&self.client.enrollment.client, TimeZone::UTC);
         if timetable.slot_after(self.fleet.now).is_none() {
-            found.push(Effect::Stops(Obstacle::NoSchedule));
+            effects.push(Effect::Stops(Obstacle::NoSchedule));
         }
 
         if job.values.fs_snapshot == FsSnapshot::Required {
             // macOS cannot take them. Elsewhere the answer is unknown (`None`), because it depends on the disks,
             // which machines do not report.
             let is_impossible = (job.layers.system == System::MacOs).then_some(true);
-            found.extend(Obstacle::NoFsSnapshots.effect(is_impossible));
+            effects.extend(Obstacle::NoFsSnapshots.effect(is_impossible));
         }
-        found.extend(job.values.before.iter().map(|hook| Effect::MayStop(Obstacle::HookMissing(hook.clone()))));
-        found
+        effects.extend(job.values.before.iter().map(|hook| Effect::MayStop(Obstacle::HookMissing(hook.clone()))));
+        effects
     }
 
     fn too_old_for_jobs(&self) -> Option<Effect> {
@@ -116,21 +116,21 @@ impl Effective<'_> {
         // A machine that has not reported yet may turn out to be new enough.
         let effect = if agent.is_some() { Effect::Stops } else { Effect::MayStop };
 
-        let mut found = Vec::new();
+        let mut effects = Vec::new();
         if let Some(least) = &self.values.least_version
             && self.values.check_version(agent).is_err()
         {
-            found.push(effect(Obstacle::MinVersion(least.clone())));
+            effects.push(effect(Obstacle::MinVersion(least.clone())));
         }
         if let Some(storage) = self.storage
             && check_version_for(storage, agent).is_err()
         {
-            found.push(effect(Obstacle::StorageNeedsUpgrade(storage.name.clone())));
+            effects.push(effect(Obstacle::StorageNeedsUpgrade(storage.name.clone())));
         }
         if self.job(&JobName::main()).is_none() {
-            found.extend(self.too_old_for_jobs());
+            effects.extend(self.too_old_for_jobs());
         }
-        found
+        effects
     }
 
     fn storage_obstacles(&self) -> Vec<Effect> {
@@ -145,15 +145,15 @@ impl Effective<'_> {
     }
 
     fn quota_obstacles(&self) -> Vec<Effect> {
-        let mut found = Vec::new();
+        let mut effects = Vec::new();
         if let Some(limit) = self.values.quota {
             let is_reached = self.client.activity().map(|activity| activity.bytes >= limit);
-            found.extend(Obstacle::Quota.effect(is_reached));
+            effects.extend(Obstacle::Quota.effect(is_reached));
         }
         if let Some(limit) = self.values.domain_quota {
             let bytes = self.fleet.domain_bytes.as_ref().and_then(|all| all.get(&self.client.enrollment.domain));
-            found.extend(Obstacle::DomainQuota.effect(bytes.map(|bytes| *bytes >= limit)));
+            effects.extend(Obstacle::DomainQuota.effect(bytes.map(|bytes| *bytes >= limit)));
         }
-        found
+        effects
     }
 }

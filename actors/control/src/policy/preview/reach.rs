@@ -112,7 +112,7 @@ fn edits<'a>(old: Option<&'a Setting>, new: &'a Setting) -> Vec<Edit<'a>> {
 /// The edits in a machine's policies that another of its policies overrides.
 pub(super) fn overridden(old: &Effective<'_>, new: &Effective<'_>) -> Vec<Finding> {
     let empty = Layer::default();
-    let mut found = Vec::new();
+    let mut findings = Vec::new();
     for (selector, layer) in &new.layers.layers {
         let before = old.layers.layers.iter().find(|(of, _)| of == selector).map_or(&empty, |(_, layer)| layer);
         // The policy of a tag is not edited by giving the tag to a machine.
@@ -126,12 +126,12 @@ pub(super) fn overridden(old: &Effective<'_>, new: &Effective<'_>) -> Vec<Findin
                 let Ok(key) = JobKey::parse(key) else { continue };
                 if earlier != Some(setting) {
                     let origin = Origin::Policy(selector.clone(), path.cloned());
-                    found.extend(finding(new, &key, &origin, edits(earlier, setting)));
+                    findings.extend(finding(new, &key, &origin, edits(earlier, setting)));
                 }
             }
         }
     }
-    found
+    findings
 }
 
 /// Whether a policy keeps this exclusion from the named jobs.

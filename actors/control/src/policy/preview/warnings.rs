@@ -120,19 +120,19 @@ fn unused_jobs(
 /// Warns of the jobs that the change leaves with a manual schedule and without an `overdue` limit.
 fn never_late(before: &Policies, after: &Policies, machines: &[[Layers; 2]], fleet: Option<&Fleet<'_>>) -> Vec<String> {
     let future = future_machines(before, after, machines);
-    let mut found = BTreeSet::new();
+    let mut unwatched_jobs = BTreeSet::new();
     for [old, new] in machines.iter().chain(&future).filter(|[old, new]| old != new) {
         let jobs = new.jobs();
         for job in jobs.iter().filter(|job| lacks_lateness(job)) {
             if !old.job(&job.name).is_some_and(|earlier| lacks_lateness(&earlier)) {
                 let is_alone = jobs.len() == 1 && job.name.is_main();
-                found.insert((layer_for_lateness(job), job.name.clone(), is_alone));
+                unwatched_jobs.insert((layer_for_lateness(job), job.name.clone(), is_alone));
             }
         }
     }
 
     let mut warnings = Vec::new();
-    for (selector, job, is_alone) in found.iter().take(LISTED_MAX) {
+    for (selector, job, is_alone) in unwatched_jobs.iter().take(LISTED_MAX) {
         let policy = who(fleet, selector);
         let subject = match selector {
             _ if !is_alone => format!("the job {job} of {policy}"),
@@ -145,7 +145,7 @@ fn never_late(before: &Policies, after: &Policies, machines: &[[Layers; 2]], fle
             set_command(fleet, selector, job, &["overdue=36h".into()])
         ));
     }
-    let more = found.len().saturating_sub(LISTED_MAX);
+    let more = unwatched_jobs.len().saturating_sub(LISTED_MAX);
     if more > 0 {
         warnings.push(format!("{more} more manual schedules have no `overdue` either."));
     }
@@ -237,7 +237,7 @@ fn ignored_by(requirement: &Requirement, programs: Option<&[(String, Option<Stri
     let older = programs.iter().filter(|(_, agent)| policy::is_older(agent.as_deref(), version));
     let mut names: Vec<String> = older
         .map(|(name, agent)| match agent.as_deref().and_then(policy::version_of) {
-            Some(has) => format!("{} ({has})", text::safe(name)),
+            Some(reported_version) => format!("{} ({reported_version})", text::safe(name)),
             None => format!("{} (version unknown)", text::safe(name)),
         })
         .collect();

@@ -23,11 +23,11 @@ const MESSAGE_CHARS_MAX: usize = 400;
 /// Refuses a layer that is too large to be signed. This runs before any work that grows with its size.
 pub fn check_size(layer: &Layer) -> Result<(), String> {
     let bytes = codec::encode(layer).len();
-    let most = limits::RECORD_BYTES_MAX;
-    if bytes <= most {
+    let limit = limits::RECORD_BYTES_MAX;
+    if bytes <= limit {
         Ok(())
     } else {
-        Err(format!("a policy is too long ({bytes} bytes; the limit is {most}): divide it among tags"))
+        Err(format!("a policy is too long ({bytes} bytes; the limit is {limit}): divide it among tags"))
     }
 }
 
@@ -54,8 +54,8 @@ pub fn normalize_path(text: &str) -> String {
 fn normalize_settings(settings: Settings) -> Result<Settings, String> {
     let mut normalized = Settings::new();
     for (name, mut setting) in settings {
-        let known = JobKey::parse(&name).ok().and_then(|key| Some((Field::spelled(key.field)?, key.job)));
-        let Some((field, job)) = known else {
+        let parsed = JobKey::parse(&name).ok().and_then(|key| Some((Field::spelled(key.field)?, key.job)));
+        let Some((field, job)) = parsed else {
             normalized.insert(name, setting);
             continue;
         };
@@ -121,8 +121,8 @@ pub fn warnings(layer: &Layer, before: Option<&Layer>) -> Vec<String> {
     for (key, setting, previous) in changed(layer, before) {
         let name = JobKey::field_of(key);
         let job = JobKey::label(key);
-        let known: BTreeSet<&String> = previous.into_iter().flat_map(texts).collect();
-        for text in texts(setting).iter().filter(|text| !known.contains(text)) {
+        let previous_texts: BTreeSet<&String> = previous.into_iter().flat_map(texts).collect();
+        for text in texts(setting).iter().filter(|text| !previous_texts.contains(text)) {
             if let Some(pitfall) = pitfall(name, text) {
                 warnings.push(abbreviate(format!("{job}{name}={text}: {pitfall}")));
             }

@@ -1,8 +1,8 @@
 //! Set reconciliation: finds the difference of two sets of hashes, at a cost that depends on the difference and not on
 //! the size of the sets.
 //!
-//! The caller drives a `Session`, and learns which hashes each side lacks. The callee answers statelessly from its
-//! `Trie`. Concurrent changes to either set can cost extra work, but not correctness.
+//! The caller drives a `ReconcileSession`, and learns which hashes each side lacks. The callee answers statelessly from
+//! its `MerkleTrie`. Concurrent changes to either set can cost extra work, but not correctness.
 //!
 //! Invariant: whatever a peer sends, the work for a message is bounded by its size, and every session terminates.
 

@@ -76,8 +76,8 @@ impl Session {
     /// Processes an answer. One that does not match the probes ends the session.
     pub fn take<T: Hashed>(&mut self, own: &Trie<T>, answer: Vec<Part>) -> Result<Found, Failure> {
         let mut asked = mem::take(&mut self.asked).into_iter();
-        let mut found = Found::default();
-        let mut smaller = Vec::new();
+        let mut difference = Found::default();
+        let mut subranges = Vec::new();
         for Part { range, content } in answer {
             let was_asked = asked.any(|asked| asked == range);
             if !was_asked || !is_possible(range, &content) {
@@ -89,18 +89,18 @@ impl Session {
             match content {
                 Content::Hashes(theirs) => {
                     let surplus = own.range(range).map(Hashed::hash);
-                    found.surplus.extend(surplus.filter(|hash| theirs.binary_search(hash).is_err()));
-                    found.missing.extend(theirs.into_iter().filter(|hash| own.get(hash).is_none()));
+                    difference.surplus.extend(surplus.filter(|hash| theirs.binary_search(hash).is_err()));
+                    difference.missing.extend(theirs.into_iter().filter(|hash| own.get(hash).is_none()));
                 }
                 Content::Parts(theirs) => {
                     let parts = range.children().zip(theirs);
                     let differing = parts.filter(|(part, fingerprint)| own.fingerprint(*part) != *fingerprint);
-                    smaller.extend(differing.map(|(part, _)| part));
+                    subranges.extend(differing.map(|(part, _)| part));
                 }
             }
         }
-        self.push_ranges(smaller);
-        Ok(found)
+        self.push_ranges(subranges);
+        Ok(difference)
     }
 
     /// Queues these ranges to be visited next.

@@ -66,7 +66,7 @@ impl<T: Hashed> Trie<T> {
         let mut digits = 0;
         loop {
             match &node.below {
-                Below::Few(few) => return few.get(position(few, hash).ok()?),
+                Below::Few(items) => return items.get(position(items, hash).ok()?),
                 Below::Parts(parts) => node = &parts[digit_of(hash, digits)],
             }
             digits += 1;
@@ -120,18 +120,18 @@ impl<T: Hashed> Trie<T> {
     }
 }
 
-fn position<T: Hashed>(few: &[T], hash: &Hash) -> Result<usize, usize> {
-    few.binary_search_by(|item| item.hash().cmp(hash))
+fn position<T: Hashed>(items: &[T], hash: &Hash) -> Result<usize, usize> {
+    items.binary_search_by(|item| item.hash().cmp(hash))
 }
 
 impl<T: Hashed> Node<T> {
     /// `digits` is the depth of this node.
     fn insert(&mut self, item: T, digits: u8) -> bool {
         let inserted = match &mut self.below {
-            Below::Few(few) => match position(few, item.hash()) {
+            Below::Few(items) => match position(items, item.hash()) {
                 Ok(_) => false,
                 Err(index) => {
-                    few.insert(index, item);
+                    items.insert(index, item);
                     true
                 }
             },
@@ -147,7 +147,7 @@ impl<T: Hashed> Node<T> {
 
     fn remove(&mut self, hash: &Hash, digits: u8) -> Option<T> {
         let removed = match &mut self.below {
-            Below::Few(few) => few.remove(position(few, hash).ok()?),
+            Below::Few(items) => items.remove(position(items, hash).ok()?),
             Below::Parts(parts) => parts[digit_of(hash, digits)].remove(hash, digits + 1)?,
         };
         self.count -= 1;
@@ -158,12 +158,12 @@ impl<T: Hashed> Node<T> {
 
     /// Splits a leaf that has grown too long into sixteen children.
     fn divide(&mut self, digits: u8) {
-        if let Below::Few(few) = &mut self.below
-            && few.len() > RANGE_HASHES_MAX
+        if let Below::Few(items) = &mut self.below
+            && items.len() > RANGE_HASHES_MAX
             && digits < Prefix::DIGITS_MAX
         {
             let mut parts = Box::new(array::from_fn(|_| Self::default()));
-            for item in few.drain(..) {
+            for item in items.drain(..) {
                 parts[digit_of(item.hash(), digits)].insert(item, digits + 1);
             }
             self.below = Below::Parts(parts);
@@ -178,8 +178,8 @@ impl<T: Hashed> Node<T> {
             let mut all = Vec::with_capacity(self.count);
             for part in parts.iter_mut() {
                 // With so few items, every child is a leaf.
-                if let Below::Few(few) = &mut part.below {
-                    all.append(few);
+                if let Below::Few(items) = &mut part.below {
+                    all.append(items);
                 }
             }
             self.below = Below::Few(all);
@@ -188,7 +188,7 @@ impl<T: Hashed> Node<T> {
 
     fn fingerprint(&self) -> Hash {
         *self.fingerprint.get_or_init(|| match &self.below {
-            Below::Few(few) => fingerprint_of_hashes(few.iter().map(Hashed::hash)),
+            Below::Few(items) => fingerprint_of_hashes(items.iter().map(Hashed::hash)),
             Below::Parts(parts) => {
                 let parts: [Hash; FANOUT] = array::from_fn(|digit| parts[digit].fingerprint());
                 fingerprint_of_parts(&parts)
@@ -198,7 +198,7 @@ impl<T: Hashed> Node<T> {
 
     fn iter(&self) -> Box<dyn Iterator<Item = &T> + '_> {
         match &self.below {
-            Below::Few(few) => Box::new(few.iter()),
+            Below::Few(items) => Box::new(items.iter()),
             Below::Parts(parts) => Box::new(parts.iter().flat_map(Self::iter)),
         }
     }

@@ -23,7 +23,7 @@ impl Promises {
     /// Records a promise, and returns whether it is later than the known one. At the limit, the voters with the oldest
     /// promises are dropped, since they left long ago.
     pub fn note(&mut self, voter: u64, promise: Promise) -> bool {
-        if self.0.get(&voter).is_some_and(|known| *known >= promise) {
+        if self.0.get(&voter).is_some_and(|recorded| *recorded >= promise) {
             return false;
         }
         self.0.insert(voter, promise);
@@ -41,7 +41,7 @@ impl Promises {
     }
 }
 
-/// Whether a voter whose disk held `kept` at its start has forgotten a promise.
-pub fn is_forgotten(kept: Promise, promised: Option<Promise>) -> bool {
-    promised.is_some_and(|promised| promised > kept)
+/// Whether a voter whose disk held `on_disk` at its start has forgotten a promise.
+pub fn is_forgotten(on_disk: Promise, promised: Option<Promise>) -> bool {
+    promised.is_some_and(|promised| promised > on_disk)
 }

@@ -34,24 +34,25 @@ pub enum Step {
 
 /// The next step towards a roster (voter ids and their nodes), if one can be taken
 /// now. `alive` are the nodes that answer, the leader among them.
-pub fn next_step(now: &Voters, roster: &BTreeMap<u64, NodeId>, alive: &BTreeSet<NodeId>) -> Option<Step> {
-    if let Some((voter, node)) = roster.iter().find(|(voter, _)| !now.members.contains_key(voter)) {
+pub fn next_step(membership: &Voters, roster: &BTreeMap<u64, NodeId>, alive: &BTreeSet<NodeId>) -> Option<Step> {
+    if let Some((voter, node)) = roster.iter().find(|(voter, _)| !membership.members.contains_key(voter)) {
         return Some(Step::Learn(*voter, *node));
     }
-    let voting = now.configs.last()?;
+    let voting = membership.configs.last()?;
     let answers = |voter: &u64| roster.get(voter).is_some_and(|node| alive.contains(node));
-    let ready = |voter: &u64| voting.contains(voter) || (answers(voter) && now.caught_up.contains(voter));
+    let ready = |voter: &u64| voting.contains(voter) || (answers(voter) && membership.caught_up.contains(voter));
     let target: BTreeSet<u64> = roster.keys().copied().filter(ready).collect();
-    if now.configs.len() > 1 || target != *voting {
+    if membership.configs.len() > 1 || target != *voting {
         let removes_voter = voting.iter().any(|voter| !target.contains(voter));
         let is_learner_catching_up = roster.keys().any(|voter| answers(voter) && !target.contains(voter));
         // If a replacement is catching up, wait and swap in one step: fewer voters would tolerate fewer failures.
-        let awaits_replacement = removes_voter && is_learner_catching_up && now.configs.len() == 1;
+        let awaits_replacement = removes_voter && is_learner_catching_up && membership.configs.len() == 1;
         let has_quorum = target.iter().filter(|voter| answers(voter)).count() > target.len() / 2;
         return (has_quorum && !awaits_replacement).then_some(Step::Vote(target));
     }
 
-    let removed: BTreeSet<u64> = now.members.keys().copied().filter(|voter| !roster.contains_key(voter)).collect();
+    let removed: BTreeSet<u64> =
+        membership.members.keys().copied().filter(|voter| !roster.contains_key(voter)).collect();
     (!removed.is_empty()).then_some(Step::Forget(removed))
 }
 
