@@ -15,10 +15,10 @@ use crate::{
     damage::SuspectEntry,
     ledger::{
         Client, Ledger,
-        keysets::Admitted,
-        lease::Chain,
-        publish::{Claim, Published, Reuse},
+        access::keysets::Admitted,
+        index::publish::{Claim, Published, Reuse},
         rebuild::Import,
+        snapshots::lease::Chain,
     },
 };
 

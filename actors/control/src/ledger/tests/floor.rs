@@ -23,7 +23,7 @@ use super::{
 use crate::{
     Ledger,
     health::Judge,
-    ledger::{DropTimes, lease::Chain},
+    ledger::{DropTimes, snapshots::lease::Chain},
     prune::drops,
     report::Reporter,
     testing::*,

@@ -13,7 +13,7 @@ use protocol::{
     wire::MintGets,
 };
 
-use crate::{Ledger, access::tickets, ledger::clones::Machines, testing::*};
+use crate::{Ledger, access::tickets, ledger::enrollment::clones::Machines, testing::*};
 
 const DAY: u64 = 86_400_000;
 
