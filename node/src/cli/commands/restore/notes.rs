@@ -9,7 +9,11 @@ use node_session::{
 use protocol::{path::Path, replicated::SnapshotRecord};
 use repo::RestoreOutcome;
 
-use super::{Args, adds_parts, described, named_folders};
+use super::{
+    Args,
+    report::described,
+    selection::{adds_parts, named_folders},
+};
 use crate::cli::commands::running_system;
 
 /// Warns if the running system's configuration is replaced without the user having selected it.

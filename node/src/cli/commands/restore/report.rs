@@ -1,0 +1,105 @@
+//! The result of a restore and the lines of a dry run, as text and as JSON.
+
+use control::snapshots::JobNames;
+use node_host::{human, text::safe_path};
+use node_session::{
+    error::ErrorCode,
+    reader::ReaderSession,
+    render::{job_result::JobFailure, json_lines::json_line},
+    restore::{
+        delete::DeletionReport,
+        other_jobs::RestoredPart,
+        summary::{self, RestoreStats},
+    },
+    terminal::output::{Output, line},
+};
+use protocol::{path::Path, replicated::SnapshotRecord};
+use repo::{RestoreAction, RestoreOutcome};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+#[derive(Serialize, JsonSchema)]
+pub(super) struct Report<'a> {
+    snapshot: String,
+    complete: bool,
+    larger_snapshots: Vec<String>,
+    pub(super) layers: Vec<RestoredPart>,
+    #[serde(flatten)]
+    stats: RestoreStats,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) deletion: Option<&'a DeletionReport>,
+    #[serde(flatten)]
+    pub(super) failure: Option<JobFailure>,
+}
+
+impl Report<'_> {
+    pub(super) fn new(
+        session: &ReaderSession,
+        snapshot: &SnapshotRecord,
+        outcome: &RestoreOutcome,
+        seconds: f64,
+    ) -> Self {
+        Self {
+            snapshot: snapshot.id.to_string(),
+            complete: snapshot.commit.complete && !outcome.has_withheld,
+            larger_snapshots: session.cautions.larger_snapshots().iter().map(ToString::to_string).collect(),
+            layers: Vec::new(),
+            stats: summary::json(outcome, seconds),
+            deletion: None,
+            failure: failure(outcome),
+        }
+    }
+}
+
+/// One line of a dry run.
+#[derive(Serialize, JsonSchema)]
+pub(super) struct PlannedAction {
+    deed: &'static str,
+    path: String,
+}
+
+/// A snapshot's id and time, and its job unless that is `main`.
+pub(super) fn described(snapshot: &SnapshotRecord, names: &JobNames) -> String {
+    let job = names.name(snapshot).filter(|job| !job.is_main()).map(|job| format!(" (job {job})"));
+    format!("{} from {}{}", snapshot.id.short(), human::time(snapshot.taken_at()), job.unwrap_or_default())
+}
+
+pub(super) fn verdict(outcome: &RestoreOutcome, target: &Path, is_dry_run: bool) -> String {
+    if outcome.is_all_excluded() {
+        return format!("Nothing was restored to {}, because --exclude rules out every file", safe_path(target));
+    }
+    if failure(outcome).is_some() {
+        return format!("Nothing could be restored to {}", safe_path(target));
+    }
+    let verb = if is_dry_run { "Would restore" } else { "Restored" };
+    format!("{verb} {}", summary::text_with_target(outcome, target))
+}
+
+pub(super) fn print_planned(action: RestoreAction, path: &Path, output: Output) {
+    let (name, sign) = match action {
+        RestoreAction::Made => ("make", '+'),
+        RestoreAction::Replaced => ("replace", 'M'),
+        RestoreAction::Adjusted => ("adjust", 'U'),
+        RestoreAction::Kept => ("keep", '='),
+    };
+    // A failed write is reported when the command ends.
+    let _ = if output.is_json() {
+        json_line(PlannedAction { deed: name, path: path.to_string_lossy().into_owned() })
+    } else {
+        line(&format!("{sign} {}", safe_path(path)))
+    };
+}
+
+/// The failure to report if there was something to restore and none of it was restored.
+fn failure(outcome: &RestoreOutcome) -> Option<JobFailure> {
+    if outcome.is_all_excluded() {
+        return Some(JobFailure::new(ErrorCode::NotFound, "nothing was restored: --exclude rules out every file"));
+    }
+    let has_failed = outcome.is_empty() && (outcome.problems.count > 0 || !outcome.skipped_data_dirs.is_empty());
+    let code = match (outcome.no_room, outcome.problems.count) {
+        (1.., _) => ErrorCode::NoRoom,
+        (_, 1..) => ErrorCode::Corrupt,
+        _ => ErrorCode::Invalid,
+    };
+    has_failed.then(|| JobFailure::new(code, "none of the requested files could be restored"))
+}
