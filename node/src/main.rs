@@ -36,7 +36,7 @@ fn run() -> ExitCode {
     // A damaged database is reported as an error with advice, not as a panic.
     actors_net::db::hush_panics();
     match cli::parse(std::env::args_os()) {
-        Ok(asked) => cli::run(asked),
+        Ok(command_line) => cli::run(command_line),
         Err(exit) => exit,
     }
 }

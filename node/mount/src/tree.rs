@@ -174,8 +174,9 @@ impl Tree {
         if offset >= reader.size() {
             return Err(Errno::ENXIO);
         }
-        let found = if wants_hole { reader.next_hole(offset).await.map(Some) } else { reader.next_data(offset).await };
-        found.map_err(|error| self.record_failure(node, &error))?.ok_or(Errno::ENXIO)
+        let position =
+            if wants_hole { reader.next_hole(offset).await.map(Some) } else { reader.next_data(offset).await };
+        position.map_err(|error| self.record_failure(node, &error))?.ok_or(Errno::ENXIO)
     }
 
     /// Reads the chunk lists of a large file to count its blocks. If that fails, the file appears without holes.

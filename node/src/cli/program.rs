@@ -80,8 +80,8 @@ fn disable_core_dumps() {
 fn log_warnings() {
     // A cache failure costs only time, and foyer's messages about it concern its internals.
     const QUIET: &str = "quinn=error,foyer=off,foyer_memory=off,foyer_storage=off";
-    let asked = std::env::var("NUTHATCH_LOG").ok().filter(|asked| !asked.is_empty());
-    let LogLevel { directives, mut warning } = LogLevel::read(asked.as_deref().unwrap_or_default(), "warn");
+    let requested_level = std::env::var("NUTHATCH_LOG").ok().filter(|requested_level| !requested_level.is_empty());
+    let LogLevel { directives, mut warning } = LogLevel::read(requested_level.as_deref().unwrap_or_default(), "warn");
     let filter = EnvFilter::try_new(format!("{QUIET},{directives}")).unwrap_or_else(|error| {
         warning = Some(format!("NUTHATCH_LOG cannot be used, so warn is used: {error}"));
         EnvFilter::new(format!("{QUIET},warn"))
@@ -93,7 +93,7 @@ fn log_warnings() {
         // The classic Windows console would print the escape sequences.
         .with_ansi(cfg!(unix) && std::io::IsTerminal::is_terminal(&std::io::stderr()))
         // Module names are shown only to users who set NUTHATCH_LOG.
-        .with_target(asked.is_some())
+        .with_target(requested_level.is_some())
         .without_time()
         // A failure to write to stderr cannot be reported there.
         .log_internal_errors(false)

@@ -216,7 +216,9 @@ enum Ended {
 fn allows_upgrades(settings: &Settings) -> Option<bool> {
     // Their units run the same program, and are upgraded one at a time.
     let has_other_roles = cfg!(target_os = "linux")
-        && ["/var/lib/nuthatch-orchestrator", "/var/lib/nuthatch-storage"].iter().any(|it| Path::new(it).exists());
+        && ["/var/lib/nuthatch-orchestrator", "/var/lib/nuthatch-storage"]
+            .iter()
+            .any(|data_dir| Path::new(data_dir).exists());
     settings.client_upgrade.or(has_other_roles.then_some(false))
 }
 

@@ -31,9 +31,9 @@ use super::{
     reminders,
 };
 
-/// The pause after a failure, which keeps an agent that cannot start from filling the log.
+/// The delay after a failure, which keeps an agent that cannot start from filling the log.
 pub const RESTART_DELAY: Duration = Duration::from_secs(10);
-/// The pause after a clean exit, which normally follows an upgrade.
+/// The delay after a clean exit, which normally follows an upgrade.
 const UPGRADE_DELAY: Duration = Duration::from_secs(1);
 /// The time that the agent has to run its remaining hooks. Windows Installer waits 30 seconds for a service to stop.
 pub const STOP_TIMEOUT: Duration = Duration::from_secs(25);

@@ -243,7 +243,9 @@ impl Export {
     /// Encodes until a slice of output is buffered, and returns it. After an error, the aborted output is returned
     /// first, and the error with the next call.
     async fn next_slice(&mut self) -> Result<Option<Bytes>, RepoError> {
-        while self.outcome.is_none() && self.archive.as_ref().is_some_and(|it| it.encoder.buffered() < SLICE_BYTES) {
+        while self.outcome.is_none()
+            && self.archive.as_ref().is_some_and(|archive| archive.encoder.buffered() < SLICE_BYTES)
+        {
             self.outcome = match self.advance().await {
                 Ok(true) => None,
                 Ok(false) => Some(Ok(())),

@@ -21,7 +21,7 @@ pub(super) fn backup_errors(named: &[Problem], total: u64, paths: &[&Path]) -> P
         let mut paths = texts.iter().map(|text| Path::new(&**text));
         paths.any(|path| file.starts_with(path) || is_windows(path) && starts_with_ignoring_case(file, path))
     };
-    let named: Vec<Problem> = named.iter().filter(|it| is_below(Path::new(&it.path))).cloned().collect();
+    let named: Vec<Problem> = named.iter().filter(|problem| is_below(Path::new(&problem.path))).cloned().collect();
     Problems { count: unnamed + named.len() as u64, named }
 }
 

@@ -110,7 +110,8 @@ impl Records {
 impl TarEncoder {
     pub fn new(users: &[Owner], groups: &[Owner]) -> Self {
         let names = |owners: &[Owner]| {
-            let named = owners.iter().filter_map(|it| Some((it.id, String::from_utf8(it.name.0.clone()).ok()?)));
+            let named =
+                owners.iter().filter_map(|owner| Some((owner.id, String::from_utf8(owner.name.0.clone()).ok()?)));
             named.collect::<BTreeMap<_, _>>()
         };
         let users = names(users);

@@ -8,7 +8,7 @@ use repo::RepoError;
 
 use super::object::OBJECT_BYTES_MAX;
 
-/// The pauses between attempts, in seconds. They outlast a restart of the storage, and an import can be resumed after a
+/// The delays between attempts, in seconds. They outlast a restart of the storage, and an import can be resumed after a
 /// longer outage.
 const RETRY_DELAYS_SECS: [u64; 4] = [1, 2, 4, 8];
 

@@ -56,28 +56,28 @@ pub fn convert(export: &Export, mode: Sources, present: &Layer) -> Vec<Converted
 
 fn convert_cluster(export: &Export, present: &Layer) -> Converted {
     let target = Target::default();
-    let mut findings = ReviewNotes::default();
+    let mut notes = ReviewNotes::default();
     match export.0.get(&target) {
-        Some(policy) => findings.add_unconverted(&target, policy),
-        None => findings.add(&target, "policy", "The export has no global policy, so Kopia's defaults were assumed."),
+        Some(policy) => notes.add_unconverted(&target, policy),
+        None => notes.add(&target, "policy", "The export has no global policy, so Kopia's defaults were assumed."),
     }
     let global = [(&target, export.effective(&target))];
     let files = &global[0].1.files;
-    let mut settings = file_settings(files, &target, &mut findings);
-    settings.extend(retention(&global, &mut findings));
+    let mut settings = file_settings(files, &target, &mut notes);
+    settings.extend(retention(&global, &mut notes));
     if global[0].1.scheduling != Scheduling::default() || !present.settings.contains_key("schedule") {
-        settings.extend(run_settings(&global, &mut findings));
+        settings.extend(run_settings(&global, &mut notes));
     }
-    let exclude = patterns::convert(&files.ignore, Base::Unknown, &target, &mut findings);
+    let exclude = patterns::convert(&files.ignore, Base::Unknown, &target, &mut notes);
     if !exclude.is_empty() {
         settings.extend([list("exclude", false, exclude)]);
     }
     if !export.knows_sources() {
         let message = "Sources without a policy of their own are missing, and will not be backed up. To add them, give \
                        the output of `kopia snapshot list --all --json` with --snapshots.";
-        findings.add(&target, "sources", message);
+        notes.add(&target, "sources", message);
     }
-    Converted { host: None, layer: Layer { settings, paths: BTreeMap::new() }, findings }
+    Converted { host: None, layer: Layer { settings, paths: BTreeMap::new() }, findings: notes }
 }
 
 /// Converts the policies of a host, its users and its paths to one layer. Settings that equal those of the `cluster`
@@ -90,11 +90,11 @@ fn convert_host(
     mode: Sources,
 ) -> Converted {
     let machine = Target::host(host);
-    let mut findings = ReviewNotes::default();
-    let HostTargets { accounts, sources, streams, subdirectories } = HostTargets::find(export, &machine, &mut findings);
+    let mut notes = ReviewNotes::default();
+    let HostTargets { accounts, sources, streams, subdirectories } = HostTargets::find(export, &machine, &mut notes);
 
     let files = export.effective(&machine).files;
-    let inherited = file_settings(&files, &machine, &mut findings);
+    let inherited = file_settings(&files, &machine, &mut notes);
     let mut settings = inherited.clone();
     let host_paths = HostPaths {
         machine: &machine,
@@ -104,10 +104,10 @@ fn convert_host(
         subdirectories: if export.knows_sources() { &[] } else { &subdirectories },
         keep_within,
     };
-    settings.extend(host_paths.backup_settings(export, mode, &mut findings));
+    settings.extend(host_paths.backup_settings(export, mode, &mut notes));
     settings.retain(|name, setting| cluster.get(name) != Some(setting));
 
-    let mut exclusions = HostExclusions::convert(export, &machine, cluster, &mut findings);
+    let mut exclusions = HostExclusions::convert(export, &machine, cluster, &mut notes);
     if !sources.is_empty() {
         exclusions.remove_defaults();
     }
@@ -115,12 +115,12 @@ fn convert_host(
 
     for user in accounts.iter().skip(1).filter(|user| export.effective(user).files != files) {
         let message = "A policy cannot select a user, so these rules apply only to the user's sources in this file.";
-        findings.add(user, "files", message);
+        notes.add(user, "files", message);
     }
-    let mut paths = path_sections(export, &sources, &subdirectories, &inherited, &mut findings);
+    let mut paths = path_sections(export, &sources, &subdirectories, &inherited, &mut notes);
     keep_other_exclusions(&mut paths, &exclusions.in_force);
-    findings.0.sort_by(|one, other| one.target.cmp(&other.target));
-    Converted { host: Some(host.into()), layer: Layer { settings, paths }, findings }
+    notes.0.sort_by(|one, other| one.target.cmp(&other.target));
+    Converted { host: Some(host.into()), layer: Layer { settings, paths }, findings: notes }
 }
 
 /// The targets of one host's policies, by kind.
@@ -136,28 +136,24 @@ struct HostTargets<'a> {
 
 impl<'a> HostTargets<'a> {
     /// Also reports the settings of these targets that cannot be converted.
-    fn find(export: &'a Export, machine: &'a Target, findings: &mut ReviewNotes) -> Self {
+    fn find(export: &'a Export, machine: &'a Target, notes: &mut ReviewNotes) -> Self {
         let mut accounts = vec![machine];
         let mut paths = Vec::new();
         let mut streams = Vec::new();
         let following = export.0.range(machine.clone()..);
         for (target, policy) in following.take_while(|(target, _)| target.host == machine.host) {
-            findings.add_unconverted(target, policy);
+            notes.add_unconverted(target, policy);
             if target == machine {
                 continue;
             }
             if target.path.is_empty() {
                 accounts.push(target);
             } else if policy::field("sources").and_then(|field| field.check(&target.path)).is_err() {
-                findings.add(
-                    target,
-                    "policy",
-                    "The policy was not converted, because this is not an absolute Unix path.",
-                );
+                notes.add(target, "policy", "The policy was not converted, because this is not an absolute Unix path.");
             } else if policy.snapshots == Snapshots::OfStream {
                 let message =
                     "It was read from standard input. In its script, use `nuthatch backup --stdin-from-command`.";
-                findings.add(target, "sources", message);
+                notes.add(target, "sources", message);
                 streams.push(target);
             } else {
                 paths.push(target);
@@ -168,10 +164,9 @@ impl<'a> HostTargets<'a> {
         let is_absent = |target: &Target| export.0[target].snapshots == Snapshots::Absent;
         let backed_up: Vec<&Target> = paths.iter().copied().filter(|target| !is_absent(target)).collect();
         for target in paths.extract_if(.., |target| is_absent(target) && outer_of(target, &backed_up).is_none()) {
-            findings.add(target, "sources", "Kopia has no snapshot of this path, so it did not become a source.");
+            notes.add(target, "sources", "Kopia has no snapshot of this path, so it did not become a source.");
         }
-        let (sources, subdirectories) =
-            paths.iter().partition(|target| is_source(export, target, &backed_up, findings));
+        let (sources, subdirectories) = paths.iter().partition(|target| is_source(export, target, &backed_up, notes));
         Self { accounts, sources, streams, subdirectories }
     }
 }
@@ -185,14 +180,14 @@ struct HostExclusions {
 }
 
 impl HostExclusions {
-    fn convert(export: &Export, machine: &Target, cluster: &Settings, findings: &mut ReviewNotes) -> Self {
+    fn convert(export: &Export, machine: &Target, cluster: &Settings, notes: &mut ReviewNotes) -> Self {
         let global = added_exclusions(cluster);
         let ignore = export.effective(machine).files.ignore;
         if ignore == export.effective(&Target::default()).files.ignore {
             return Self { add: Vec::new(), remove: Vec::new(), in_force: global.to_vec() };
         }
         // In Kopia the host's rules replace the global ones.
-        let add = patterns::convert(&ignore, Base::Unknown, machine, findings);
+        let add = patterns::convert(&ignore, Base::Unknown, machine, notes);
         let remove: Vec<String> = global.iter().filter(|rule| !add.contains(rule)).cloned().collect();
         let in_force = global.iter().chain(&add).filter(|rule| !remove.contains(rule)).cloned().collect();
         Self { add, remove, in_force }
@@ -217,7 +212,7 @@ fn outer_of<'a>(target: &Target, all: &[&'a Target]) -> Option<&'a Target> {
 
 /// Whether a path is a source of its own. Only the list of snapshots says so for a path inside another. Without that
 /// list, it is taken to be one if it has its own schedule or retention.
-fn is_source(export: &Export, target: &Target, all: &[&Target], findings: &mut ReviewNotes) -> bool {
+fn is_source(export: &Export, target: &Target, all: &[&Target], notes: &mut ReviewNotes) -> bool {
     let Some(outer) = outer_of(target, all) else { return true };
     let policy = &export.0[target];
     let is_source = if policy.snapshots == Snapshots::Unknown {
@@ -230,7 +225,7 @@ fn is_source(export: &Export, target: &Target, all: &[&Target], findings: &mut R
     } else {
         format!("It is inside the source {}, whose ignore rules also apply there.", outer.path)
     };
-    findings.add(target, "sources", message);
+    notes.add(target, "sources", message);
     is_source
 }
 
@@ -240,27 +235,27 @@ fn path_sections(
     sources: &[&Target],
     subdirectories: &[&Target],
     machine: &Settings,
-    findings: &mut ReviewNotes,
+    notes: &mut ReviewNotes,
 ) -> BTreeMap<String, Settings> {
     let mut sections = BTreeMap::new();
     for target in sources.iter().chain(subdirectories) {
         let mut files = export.effective(target).files;
         let is_source = sources.contains(target);
-        if let Some(policy) = export.0.get(*target).filter(|_| !is_source) {
+        if !is_source && let Some(policy) = export.0.get(*target) {
             // Inside a source, Kopia adds a directory's rules to those above it, and does not inherit this switch.
             files.ignore = policy.files.ignore.clone();
             files.one_file_system = policy.files.one_file_system;
         }
         let base = if is_source { Base::Source(&target.path) } else { Base::Subdirectory(&target.path) };
-        let exclude = patterns::convert(&files.ignore, base, target, findings);
-        let mut settings = file_settings(&files, target, findings);
+        let exclude = patterns::convert(&files.ignore, base, target, notes);
+        let mut settings = file_settings(&files, target, notes);
         if is_source || !exclude.is_empty() {
             settings.extend([list("exclude", is_source, exclude)]);
         }
         if sections.get(&target.path).is_some_and(|other| *other != settings) {
             let message = "Another user has different rules for this path, so nothing is excluded there.";
-            findings.add(target, "files", message);
-            settings = file_settings(&Files { ignore_cache_dirs: Some(false), ..Files::default() }, target, findings);
+            notes.add(target, "files", message);
+            settings = file_settings(&Files { ignore_cache_dirs: Some(false), ..Files::default() }, target, notes);
             settings.extend([list("exclude", true, Vec::new())]);
         }
         sections.insert(target.path.clone(), settings);
@@ -278,7 +273,8 @@ fn path_sections(
 fn keep_other_exclusions(sections: &mut BTreeMap<String, Settings>, machine: &[String]) {
     let before = sections.clone();
     for (path, settings) in sections.iter_mut() {
-        let Some(Value::List { replace: true, add, .. }) = settings.get("exclude").map(|it| it.value.clone()) else {
+        let Some(Value::List { replace: true, add, .. }) = settings.get("exclude").map(|setting| setting.value.clone())
+        else {
             continue;
         };
         let outer = Path::new(path).ancestors().skip(1).filter_map(|outer| before.get(outer.to_str()?));
@@ -304,9 +300,9 @@ fn change_exclusions(remove: Vec<String>, add: Vec<String>) -> Option<(String, S
 }
 
 /// The settings that can be set for a path, except for `exclude`.
-fn file_settings(files: &Files, target: &Target, findings: &mut ReviewNotes) -> Settings {
+fn file_settings(files: &Files, target: &Target, notes: &mut ReviewNotes) -> Settings {
     let mut names = files.ignore_dot_files.clone();
-    names.retain(|name| is_valid("ignore_file_names", name, (target, "files.ignoreDotFiles"), findings));
+    names.retain(|name| is_valid("ignore_file_names", name, (target, "files.ignoreDotFiles"), notes));
     let largest = if files.max_file_size == 0 { "none".into() } else { format!("{}B", files.max_file_size) };
     Settings::from([
         list("ignore_file_names", true, names),
@@ -317,9 +313,9 @@ fn file_settings(files: &Files, target: &Target, findings: &mut ReviewNotes) -> 
 }
 
 /// Whether a field accepts a value. If not, that is reported for the target and the setting of `origin`.
-pub(super) fn is_valid(field: &str, value: &str, origin: (&Target, &str), findings: &mut ReviewNotes) -> bool {
+pub(super) fn is_valid(field: &str, value: &str, origin: (&Target, &str), notes: &mut ReviewNotes) -> bool {
     let checked = policy::field(field).and_then(|field| field.check(value));
-    checked.map_err(|why| findings.add(origin.0, origin.1, format!("{value:?} was left out: {why}."))).is_ok()
+    checked.map_err(|why| notes.add(origin.0, origin.1, format!("{value:?} was left out: {why}."))).is_ok()
 }
 
 pub(super) fn one(field: &str, value: impl ToString) -> (String, Setting) {

@@ -20,7 +20,7 @@ pub(super) fn groups<'a>(export: &Export, sources: &[&'a Target]) -> Vec<Vec<&'a
         let source = export.effective(target);
         // The conversion reports the invalid parts of a schedule later.
         let rules = (schedule(&source.scheduling, target, &mut ReviewNotes::default()), source.keep);
-        match groups.iter_mut().find(|(known, _)| *known == rules) {
+        match groups.iter_mut().find(|(group_rules, _)| *group_rules == rules) {
             Some((_, group)) => group.push(target),
             None => groups.push((rules, vec![target])),
         }

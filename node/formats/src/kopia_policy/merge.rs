@@ -16,11 +16,14 @@ impl Converted {
 
 fn merge(converted: &mut Settings, present: Settings) {
     for (name, mut setting) in present {
-        match (&mut setting.value, converted.remove(&name).map(|it| it.value)) {
-            (Value::List { replace, remove, add }, Some(Value::List { replace: clears, remove: less, add: more })) => {
+        match (&mut setting.value, converted.remove(&name).map(|converted_setting| converted_setting.value)) {
+            (
+                Value::List { replace, remove, add },
+                Some(Value::List { replace: clears, remove: also_remove, add: also_add }),
+            ) => {
                 *replace |= clears;
-                append(remove, less);
-                append(add, more);
+                append(remove, also_remove);
+                append(add, also_add);
             }
             (value, Some(new_value)) if !setting.fixed => *value = new_value,
             _ => {}

@@ -20,7 +20,7 @@ pub enum Base<'a> {
 }
 
 /// Converts a list of rules, and reports those that cannot be converted.
-pub fn convert(rules: &[String], base: Base<'_>, target: &Target, findings: &mut ReviewNotes) -> Vec<String> {
+pub fn convert(rules: &[String], base: Base<'_>, target: &Target, notes: &mut ReviewNotes) -> Vec<String> {
     let mut patterns: Vec<String> = Vec::new();
     for rule in rules.iter().filter(|rule| !rule.trim().is_empty()) {
         match convert_rule(rule, base) {
@@ -32,10 +32,10 @@ pub fn convert(rules: &[String], base: Base<'_>, target: &Target, findings: &mut
             // Without its exception, an earlier rule would exclude files that Kopia backed up.
             Err(why) if rule.trim_start().starts_with('!') => {
                 let message = format!("The exception {rule:?} and the rules before it were left out: {why}.");
-                findings.add(target, "files.ignore", message);
+                notes.add(target, "files.ignore", message);
                 patterns.clear();
             }
-            Err(why) => findings.add(target, "files.ignore", format!("The rule {rule:?} was left out: {why}.")),
+            Err(why) => notes.add(target, "files.ignore", format!("The rule {rule:?} was left out: {why}.")),
         }
     }
     patterns

@@ -23,9 +23,9 @@ pub struct ReviewNotes(pub Vec<ReviewNote>);
 
 impl ReviewNotes {
     pub fn add(&mut self, target: &Target, setting: &str, message: impl Into<String>) {
-        let finding = ReviewNote { target: target.to_string(), setting: setting.into(), message: message.into() };
-        if !self.0.contains(&finding) {
-            self.0.push(finding);
+        let note = ReviewNote { target: target.to_string(), setting: setting.into(), message: message.into() };
+        if !self.0.contains(&note) {
+            self.0.push(note);
         }
     }
 

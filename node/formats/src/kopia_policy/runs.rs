@@ -30,7 +30,7 @@ pub(super) struct HostPaths<'a> {
 
 impl HostPaths<'_> {
     /// The sources, the schedule and the retention of the host, or of each of its jobs.
-    pub(super) fn backup_settings(&self, export: &Export, mode: Sources, findings: &mut ReviewNotes) -> Settings {
+    pub(super) fn backup_settings(&self, export: &Export, mode: Sources, notes: &mut ReviewNotes) -> Settings {
         let groups = jobs::groups(export, self.sources);
         let count = groups.len();
         let is_divisible = (2..=JOBS_MAX).contains(&count);
@@ -39,22 +39,22 @@ impl HostPaths<'_> {
             |target: &Target| schedule(&export.effective(target).scheduling, target, &mut ReviewNotes::default());
         let differs_from_host = count == 1 && schedule_of(self.sources[0]) != schedule_of(self.machine);
         if (is_divisible || differs_from_host) && mode == Sources::AsJobs {
-            return self.as_jobs(export, groups, findings);
+            return self.as_jobs(export, groups, notes);
         }
 
         let differ = format!("The sources have {count} combinations of schedule and retention");
         if is_divisible {
-            findings.add(self.machine, "jobs", format!("{differ}. With --jobs, each combination becomes a job."));
+            notes.add(self.machine, "jobs", format!("{differ}. With --jobs, each combination becomes a job."));
         } else if count > JOBS_MAX && mode == Sources::AsJobs {
             let message = format!("{differ}, and the limit is {JOBS_MAX} jobs, so all sources are backed up together.");
-            findings.add(self.machine, "jobs", message);
+            notes.add(self.machine, "jobs", message);
         }
-        self.combined(export, findings)
+        self.combined(export, notes)
     }
 
     /// The settings for one run that backs up all sources. Manual sources are left out unless all are manual.
-    fn combined(&self, export: &Export, findings: &mut ReviewNotes) -> Settings {
-        let mut settings = retention(&self.all_targets(export), findings);
+    fn combined(&self, export: &Export, notes: &mut ReviewNotes) -> Settings {
+        let mut settings = retention(&self.all_targets(export), notes);
         if self.sources.is_empty() && !self.streams.is_empty() {
             settings.extend([list("sources", true, Vec::new()), one("schedule", "manual")]);
             return settings;
@@ -65,10 +65,10 @@ impl HostPaths<'_> {
             for (target, _) in scheduled.extract_if(.., |(_, source)| source.scheduling.manual) {
                 let message =
                     "Manual sources are left out of `sources`. Back them up with `nuthatch snapshot create PATH`.";
-                findings.add(target, "scheduling.manual", message);
+                notes.add(target, "scheduling.manual", message);
             }
         }
-        settings.extend(run_settings(&scheduled, findings));
+        settings.extend(run_settings(&scheduled, notes));
         if !self.sources.is_empty() {
             settings.extend([self.source_list(&scheduled)]);
         }
@@ -76,7 +76,7 @@ impl HostPaths<'_> {
     }
 
     /// The settings with one job for each group of sources. The job main gets no sources.
-    fn as_jobs(&self, export: &Export, groups: Vec<Vec<&Target>>, findings: &mut ReviewNotes) -> Settings {
+    fn as_jobs(&self, export: &Export, groups: Vec<Vec<&Target>>, notes: &mut ReviewNotes) -> Settings {
         // Snapshots outside of the jobs, such as imported ones, can be of any source.
         let mut settings = retention(&self.all_targets(export), &mut ReviewNotes::default());
         settings.extend(run_settings(&resolve(export, &[self.machine]), &mut ReviewNotes::default()));
@@ -85,9 +85,9 @@ impl HostPaths<'_> {
         let mut names = Vec::new();
         for (job, group) in jobs::named(groups) {
             let sources = resolve(export, &group);
-            let mut own = retention(&sources, findings);
+            let mut own = retention(&sources, notes);
             own.extend(self.keep_within.map(|setting| ("keep_within".to_owned(), setting.clone())));
-            own.extend(run_settings(&sources, findings));
+            own.extend(run_settings(&sources, notes));
             own.extend([self.source_list(&sources)]);
             settings.extend(own.into_iter().map(|(field, setting)| (JobKey::of(&field, &job), setting)));
             names.push(job.to_string());
@@ -97,7 +97,7 @@ impl HostPaths<'_> {
              keep_ fields have the highest counts, for snapshots that belong to no other job.",
             names.join(", ")
         );
-        findings.add(self.machine, "jobs", message);
+        notes.add(self.machine, "jobs", message);
         settings
     }
 
@@ -121,35 +121,35 @@ fn resolve<'a>(export: &Export, targets: &[&'a Target]) -> Vec<(&'a Target, Effe
 
 /// The `keep_` fields with the highest count of each rule among the targets. Reports the users and sources that had
 /// lower ones.
-pub(super) fn retention(targets: &[(&Target, Effective)], findings: &mut ReviewNotes) -> Settings {
+pub(super) fn retention(targets: &[(&Target, Effective)], notes: &mut ReviewNotes) -> Settings {
     let highest: [u64; 6] =
         std::array::from_fn(|rule| targets.iter().map(|(_, target)| target.keep[rule]).max().unwrap_or(u64::MAX));
     for (target, _) in targets.iter().filter(|(target, policy)| policy.keep != highest && !target.user.is_empty()) {
         let message = "Retention applies to the whole machine, so the highest counts of all its policies are used.";
-        findings.add(target, "retention", message);
+        notes.add(target, "retention", message);
     }
     let count = |count: u64| if count >= u64::from(u32::MAX) { "unlimited".into() } else { count.to_string() };
     FIELDS.into_iter().zip(highest).map(|(field, highest)| one(field, count(highest))).collect()
 }
 
 /// The field `schedule` for sources that are backed up in one run.
-pub(super) fn run_settings(sources: &[(&Target, Effective)], findings: &mut ReviewNotes) -> Settings {
+pub(super) fn run_settings(sources: &[(&Target, Effective)], notes: &mut ReviewNotes) -> Settings {
     let schedules: Vec<_> =
-        sources.iter().map(|(target, source)| schedule(&source.scheduling, target, findings)).collect();
+        sources.iter().map(|(target, source)| schedule(&source.scheduling, target, notes)).collect();
     let union: BTreeSet<&str> = schedules.iter().flatten().map(String::as_str).collect();
     for ((target, source), own) in sources.iter().zip(&schedules) {
         if own.len() != union.len() {
             let message = "A machine backs up all its sources in one run, so this one follows their combined \
                            schedules. keep_last then covers a shorter time.";
-            findings.add(target, "scheduling", message);
+            notes.add(target, "scheduling", message);
         } else if own.is_empty() {
             let message = "There is no schedule, so the agent backs up daily. If cron or a timer starts the backups, \
                            set schedule = \"manual\" and a limit such as overdue = \"36h\".";
-            findings.add(target, "scheduling", message);
+            notes.add(target, "scheduling", message);
         } else if source.scheduling.manual {
             let message = "Manual backups are never reported as late, even if they stop. If cron or a timer starts \
                            them, add a limit such as overdue = \"36h\" beside the schedule.";
-            findings.add(target, "scheduling.manual", message);
+            notes.add(target, "scheduling.manual", message);
         }
     }
     let schedule = if union.is_empty() { "daily".into() } else { Vec::from_iter(union).join("; ") };
@@ -157,7 +157,7 @@ pub(super) fn run_settings(sources: &[(&Target, Effective)], findings: &mut Revi
 }
 
 /// The parts of a schedule.
-pub(super) fn schedule(scheduling: &Scheduling, target: &Target, findings: &mut ReviewNotes) -> BTreeSet<String> {
+pub(super) fn schedule(scheduling: &Scheduling, target: &Target, notes: &mut ReviewNotes) -> BTreeSet<String> {
     if scheduling.manual {
         return BTreeSet::from(["manual".into()]);
     }
@@ -173,5 +173,5 @@ pub(super) fn schedule(scheduling: &Scheduling, target: &Target, findings: &mut 
         .map(|line| if line.starts_with('@') { line.to_owned() } else { format!("cron {line}") });
     let parts = interval.into_iter().chain(times).chain(cron);
     let normalized = parts.map(|part| policy::field("schedule").map(|field| field.normalize(&part)).unwrap_or(part));
-    normalized.filter(|part| is_valid("schedule", part, (target, "scheduling"), findings)).collect()
+    normalized.filter(|part| is_valid("schedule", part, (target, "scheduling"), notes)).collect()
 }

@@ -43,9 +43,14 @@ pub fn metadata(
     let mut xattrs = xattrs(records)?;
     for (key, name) in ACLS {
         // The binary form, where the archive has it too, needs no names resolved.
-        let Some(text) = records.get(key).filter(|_| xattrs.iter().all(|xattr| xattr.name.0 != name)) else { continue };
+        if xattrs.iter().any(|xattr| xattr.name.0 == name) {
+            continue;
+        }
+        let Some(text) = records.get(key) else { continue };
+        let is_access_acl = key == ACLS[0].0;
         match acl(&String::from_utf8_lossy(text), owners) {
-            Ok(entries) if entries.is_empty() || key == ACLS[0].0 && entries.len() == ACL_BASE_ENTRIES => {}
+            // The mode already says all that such an ACL does.
+            Ok(entries) if entries.is_empty() || is_access_acl && entries.len() == ACL_BASE_ENTRIES => {}
             Ok(entries) => xattrs.push(Xattr { name: Blob(name.to_vec()), value: Blob(encode_acl(&entries)) }),
             Err(reason) => problems.push(format!("its ACL was left out, because {reason}")),
         }
@@ -58,8 +63,8 @@ pub fn metadata(
 
 /// Decodes the `st_rdev` of a device.
 pub fn device(header: &Header, records: &Records) -> io::Result<u64> {
-    let fields = header.as_ustar().map(|it| (&it.dev_major, &it.dev_minor));
-    let fields = fields.or(header.as_gnu().map(|it| (&it.dev_major, &it.dev_minor)));
+    let fields = header.as_ustar().map(|variant| (&variant.dev_major, &variant.dev_minor));
+    let fields = fields.or(header.as_gnu().map(|variant| (&variant.dev_major, &variant.dev_minor)));
     let (major, minor) = fields.ok_or_else(|| damaged("a device has no numbers"))?;
     Ok(rustix::fs::makedev(number(records, "SCHILY.devmajor", major)?, number(records, "SCHILY.devminor", minor)?))
 }
@@ -110,7 +115,7 @@ fn xattrs(records: &Records) -> io::Result<Vec<Xattr>> {
 fn unescape(mut text: &[u8], is_escaped: fn(u8) -> bool) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(text.len());
     while let [first, rest @ ..] = text {
-        let hex = rest.get(..2).filter(|_| *first == b'%');
+        let hex = if *first == b'%' { rest.get(..2) } else { None };
         let escaped = hex.and_then(|hex| data_encoding::HEXUPPER_PERMISSIVE.decode(hex).ok()?.pop());
         let escaped = escaped.filter(|byte| is_escaped(*byte));
         bytes.push(escaped.unwrap_or(*first));

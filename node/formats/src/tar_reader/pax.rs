@@ -56,7 +56,7 @@ impl Records {
 
     /// The value of a key. An empty value means that the key is not set.
     pub fn get(&self, key: &str) -> Option<&[u8]> {
-        let (_, value) = self.all.iter().rfind(|(found, _)| found == key.as_bytes())?;
+        let (_, value) = self.all.iter().rfind(|(record_key, _)| record_key == key.as_bytes())?;
         (!value.is_empty()).then_some(value.as_slice())
     }
 

@@ -89,12 +89,17 @@ fn map_in_content(blocks: &mut Blocks) -> io::Result<(Vec<u64>, u64)> {
                 line.push(byte);
                 continue;
             }
-            numbers.push(decimal(&line).filter(|_| byte == b'\n').ok_or_else(malformed)?);
+            // The line is longer than any 64-bit number.
+            if byte != b'\n' {
+                return Err(malformed());
+            }
+            numbers.push(decimal(&line).ok_or_else(malformed)?);
             line.clear();
-            if numbers[0] > (NUMBERS_MAX / 2) as u64 {
+            let run_count = numbers[0];
+            if run_count > (NUMBERS_MAX / 2) as u64 {
                 return Err(too_long());
             }
-            if numbers.len() as u64 == 1 + 2 * numbers[0] {
+            if numbers.len() as u64 == 1 + 2 * run_count {
                 return Ok((numbers.split_off(1), bytes));
             }
         }

@@ -137,20 +137,22 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let token = read_token(args.token_file.as_deref())?;
     let path = args.data.path()?;
     let name = args.name.clone().unwrap_or_else(host_name);
-    let real = client_env(&path).await?;
+    let real_env = client_env(&path).await?;
     // `join_cluster` refuses the token of another cluster.
-    let is_repeat = Profile::enrolled(&*real.env().disk).is_ok_and(|(profile, ..)| profile.trust().root == token.root);
+    let is_repeat =
+        Profile::enrolled(&*real_env.env().disk).is_ok_and(|(profile, ..)| profile.trust().root == token.root);
     let ownership = args.owner.map(Ownership::from).unwrap_or_default();
-    let joined = if is_repeat { Ok(None) } else { join_cluster(real.env(), &token, &name, ownership).await.map(Some) };
+    let joined =
+        if is_repeat { Ok(None) } else { join_cluster(real_env.env(), &token, &name, ownership).await.map(Some) };
     let joined = match joined {
         Ok(joined) => joined,
         Err(failure) => {
-            real.close().await;
+            real_env.close().await;
             return Err(failure.into());
         }
     };
-    let env = real.env().clone();
-    let mut session = ClientSession::of(real)?;
+    let env = real_env.env().clone();
+    let mut session = ClientSession::of(real_env)?;
     // A company's machines are enrolled by scripts, as are those that repeat their enrollment.
     let may_be_pasted = args.token_file.is_none() && ownership == Ownership::Personal && !is_repeat;
     let mut person = if may_be_pasted { Person::behind_pipe(output) } else { Person::at_stdin(output) };

@@ -47,19 +47,22 @@ struct Report<'a> {
 /// Runs `reconnect`.
 pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     let session = args.data.open().await?;
-    let found = if args.accept_rebuild {
+    let orchestrator = if args.accept_rebuild {
         accept_rebuild(session.env(), &args.address, output).await
     } else {
         Client::reconnect(session.env(), &args.address).await.map_err(CliError::from)
     };
-    let found = session.close(found).await?;
-    output.result(Report { name: &found.name, address: &found.address, node: found.id().to_string() }, || {
-        format!(
-            "Reached the orchestrator {} at {}. This machine will learn the other addresses from it.",
-            text::safe(&found.name),
-            found.address
-        )
-    });
+    let orchestrator = session.close(orchestrator).await?;
+    output.result(
+        Report { name: &orchestrator.name, address: &orchestrator.address, node: orchestrator.id().to_string() },
+        || {
+            format!(
+                "Reached the orchestrator {} at {}. This machine will learn the other addresses from it.",
+                text::safe(&orchestrator.name),
+                orchestrator.address
+            )
+        },
+    );
     Ok(Exit::Success)
 }
 

@@ -62,19 +62,19 @@ async fn separate(client: &mut Client, args: &Args, output: Output) -> Result<()
     let old_name = text::safe(&old.name).into_owned();
     let snapshots = client.snapshots().await?;
     let name = args.name.clone().unwrap_or_else(|| another_name(&old.name));
-    let made = snapshots.iter().filter(|snapshot| client.made(snapshot)).count() as u64;
+    let own_snapshot_count = snapshots.iter().filter(|snapshot| client.made(snapshot)).count() as u64;
     let would = [
         format!("make this machine a new client named {}, with new keys and without a token", text::safe(&name)),
         format!("leave {old_name} ({}) and all of its snapshots to the other machine", old.client.short()),
         format!("stop following the policy and tags that an admin has set for {old_name} alone"),
-        format!("keep read access to the {} that this machine made", human::counted(made, "snapshot")),
+        format!("keep read access to the {} that this machine made", human::counted(own_snapshot_count, "snapshot")),
     ];
     let report = Report {
         acted: args.yes,
         name,
         was: old.client.to_string(),
         was_name: old.name,
-        snapshots: made,
+        snapshots: own_snapshot_count,
         client: None,
     };
     if !choose::decided(output, args.yes, &would, &report) {

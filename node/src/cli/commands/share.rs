@@ -160,7 +160,7 @@ async fn create(args: CreateArgs, output: Output) -> Result<(), CliError> {
     let path = args.source.path.clone().unwrap_or_else(|| "/".into());
     let mut cautions = Reporter::new(output, String::new());
     cautions.next_step = NextStep::Repeat;
-    let made = async {
+    let created = async {
         let all = session.client.snapshots().await?;
         selection::require_job(&mut session.client, filter.job.as_ref()).await?;
         clones::warn(&session.client).await;
@@ -172,8 +172,8 @@ async fn create(args: CreateArgs, output: Output) -> Result<(), CliError> {
         let new = NewShare { snapshot: snapshot.clone(), path: path.clone(), follows: args.follow, expires };
         Ok((snapshot.id, session.client.share(new).await?))
     };
-    let made = Box::pin(made).await;
-    let (snapshot, token) = session.close(made).await?;
+    let created = Box::pin(created).await;
+    let (snapshot, token) = session.close(created).await?;
     let id = token.guest();
     let text = token.to_text();
     if let Some(file) = &args.output {

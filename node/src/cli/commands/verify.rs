@@ -221,8 +221,8 @@ async fn run_job(
     let progress = Arc::new(Progress::default());
     let cancel = CancellationToken::new();
     let shown = Shown { verb: "verifying", moved: "fetched", bytes_total: None };
-    let job = reader.verify(snapshots, data, JobLimits::default(), progress.clone(), cancel.clone());
-    let done = follow(output, clock, shown, &progress, &cancel, Box::pin(job)).await?;
+    let verification = reader.verify(snapshots, data, JobLimits::default(), progress.clone(), cancel.clone());
+    let done = follow(output, clock, shown, &progress, &cancel, Box::pin(verification)).await?;
     done.map_err(stopped("verification", "Nothing was changed. You can run it again at any time."))
 }
 

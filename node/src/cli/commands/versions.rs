@@ -71,34 +71,34 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
 
 async fn list_versions(session: &ReaderSession, args: &Args, path: &Path, output: Output) -> Result<Exit, CliError> {
     session.list(Some(path)).await?;
-    let found = snapshots::versions(&session.catalog, path, &CancellationToken::new()).await?;
-    report::require_snapshots(&found, session.catalog.filter())?;
-    let versions = found.paths.first().map_or(&[][..], |it| &it.versions[..]);
-    let Some((_, example)) = report::example(&found, session) else {
-        report::note_unreadable(&found, output);
-        return Err(not_found(&found, path));
+    let results = snapshots::versions(&session.catalog, path, &CancellationToken::new()).await?;
+    report::require_snapshots(&results, session.catalog.filter())?;
+    let versions = results.paths.first().map_or(&[][..], |matched| &matched.versions[..]);
+    let Some((_, example)) = report::example(&results, session) else {
+        report::note_unreadable(&results, output);
+        return Err(not_found(&results, path));
     };
     let result = Report {
         path: path.to_string_lossy().into_owned(),
-        versions: versions.iter().map(|version| VersionInfo::new(&found, version)).collect(),
-        searched: Searched::new(&found),
+        versions: versions.iter().map(|version| VersionInfo::new(&results, version)).collect(),
+        searched: Searched::new(&results),
     };
     if args.ids {
-        output.result(result, || ids(&found, versions));
+        output.result(result, || ids(&results, versions));
     } else {
-        output.result(result, || table(&found, versions));
+        output.result(result, || table(&results, versions));
         output.status(&format!(
             "To get a version back, give its snapshot:\n{}",
-            report::restore_commands(&found, path, example, &args.read)
+            report::restore_commands(&results, path, example, &args.read)
         ));
     }
-    Ok(report::note_unreadable(&found, output))
+    Ok(report::note_unreadable(&results, output))
 }
 
 /// The error for a path that no snapshot has. It reports damage if parts of the snapshots could not be searched.
-fn not_found(found: &SearchResults, path: &Path) -> CliError {
-    let snapshots = human::counted(found.listing.len() as u64, "snapshot");
-    let code = if found.unreadable.is_empty() { ErrorCode::NotFound } else { ErrorCode::Corrupt };
+fn not_found(results: &SearchResults, path: &Path) -> CliError {
+    let snapshots = human::counted(results.listing.len() as u64, "snapshot");
+    let code = if results.unreadable.is_empty() { ErrorCode::NotFound } else { ErrorCode::Corrupt };
     let name = path.file_name().map(|name| name.to_string_lossy()).unwrap_or_default();
     let hint: String = if path.to_string_lossy().matches(":/").count() > usize::from(is_windows(path)) {
         "This command searches all snapshots. Give the path without `SNAPSHOT:`.".into()
@@ -109,14 +109,14 @@ fn not_found(found: &SearchResults, path: &Path) -> CliError {
 }
 
 /// The id of each snapshot that has any of the versions, oldest first.
-fn ids(found: &SearchResults, versions: &[Version]) -> String {
+fn ids(results: &SearchResults, versions: &[Version]) -> String {
     let positions: BTreeSet<usize> = versions.iter().flat_map(|version| version.snapshots.iter()).collect();
-    let snapshots = positions.into_iter().filter_map(|position| found.listing.get(position));
+    let snapshots = positions.into_iter().filter_map(|position| results.listing.get(position));
     snapshots.map(|snapshot| snapshot.record.id.to_string()).collect::<Vec<_>>().join("\n")
 }
 
-fn table(found: &SearchResults, versions: &[Version]) -> String {
-    let time = |snapshot: Option<&ListedSnapshot>| snapshot.map(|it| human::time(it.record.taken_at()));
+fn table(results: &SearchResults, versions: &[Version]) -> String {
+    let time = |snapshot: Option<&ListedSnapshot>| snapshot.map(|listed| human::time(listed.record.taken_at()));
     let mut rows = vec![
         ["SNAPSHOT", "MODIFIED", "SIZE", "SNAPSHOTS", "FIRST BACKUP", "LAST BACKUP", ""].map(String::from).to_vec(),
     ];
@@ -127,13 +127,13 @@ fn table(found: &SearchResults, versions: &[Version]) -> String {
             other => kind(other).0.replace('_', " "),
         };
         rows.push(vec![
-            found.source_of(version).map(|it| it.record.id.short()).unwrap_or_default(),
+            results.source_of(version).map(|listed| listed.record.id.short()).unwrap_or_default(),
             human::file_time(version.entry.attributes.mtime),
             report::size_text(version),
             human::count(version.snapshots.count() as u64),
-            time(found.snapshots_of(version).next()).unwrap_or_default(),
-            time(found.snapshots_of(version).next_back()).unwrap_or_default(),
-            format!("{kind}{}", report::source_labels(found, version)).trim_start().to_owned(),
+            time(results.snapshots_of(version).next()).unwrap_or_default(),
+            time(results.snapshots_of(version).next_back()).unwrap_or_default(),
+            format!("{kind}{}", report::source_labels(results, version)).trim_start().to_owned(),
         ]);
     }
     human::columns(&rows, &[2, 3])

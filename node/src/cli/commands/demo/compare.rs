@@ -72,11 +72,11 @@ struct Comparer<'a> {
     buffers: [Vec<u8>; 2],
 }
 
-/// Compares trees with blocking I/O. `problems` and `began` are the backup's file errors and start time.
-pub fn compare(files: &dyn Files, pairs: Vec<Pair>, problems: &Problems, began: UnixMillis) -> Comparison {
+/// Compares trees with blocking I/O. `problems` and `backup_started` are the backup's file errors and start time.
+pub fn compare(files: &dyn Files, pairs: Vec<Pair>, problems: &Problems, backup_started: UnixMillis) -> Comparison {
     let since = FileTime {
-        secs: i64::try_from(began.0 / 1000).unwrap_or(i64::MAX),
-        nanos: (began.0 % 1000) as u32 * 1_000_000,
+        secs: i64::try_from(backup_started.0 / 1000).unwrap_or(i64::MAX),
+        nanos: (backup_started.0 % 1000) as u32 * 1_000_000,
     };
     let mut comparer = Comparer {
         files,
@@ -127,12 +127,14 @@ impl Comparer<'_> {
                 return;
             }
         };
-        let changed = source.ctime >= self.since;
+        let has_changed_since_backup = source.ctime >= self.since;
         match self.differences(pair, &source) {
             Ok(None) => {}
-            Ok(Some(_)) if changed => self.done.excluded.add(&pair.source, "changed since the backup began"),
+            Ok(Some(_)) if has_changed_since_backup => {
+                self.done.excluded.add(&pair.source, "changed since the backup began")
+            }
             Ok(Some(difference)) => self.done.differences.add(&pair.source, difference),
-            Err(error) if changed => {
+            Err(error) if has_changed_since_backup => {
                 self.done.excluded.add(&pair.source, format!("changed since the backup began ({error})"))
             }
             Err(error) => self.done.differences.add(&pair.source, format!("cannot be compared: {error}")),
@@ -150,17 +152,19 @@ impl Comparer<'_> {
             return Ok(Some(format!("was a {:?} and is a {:?}", source.kind, restored.kind)));
         }
         // Compare a directory's children even if its attributes differ.
-        let names = if source.kind == Kind::Directory { self.directory(pair)? } else { None };
+        let extra_entry = if source.kind == Kind::Directory { self.directory(pair)? } else { None };
         if let Some(difference) = self.attributes(source, &restored) {
             return Ok(Some(difference));
         }
         match source.kind {
             Kind::File => self.file(pair, source, &restored),
-            Kind::Directory => Ok(names),
+            Kind::Directory => Ok(extra_entry),
             Kind::Symlink => {
-                let was = self.read_link(&pair.source)?;
-                let is = self.read_link(&pair.restored)?;
-                Ok((was != is).then(|| format!("pointed to {} and points to {}", was.display(), is.display())))
+                let source_target = self.read_link(&pair.source)?;
+                let restored_target = self.read_link(&pair.restored)?;
+                Ok((source_target != restored_target).then(|| {
+                    format!("pointed to {} and points to {}", source_target.display(), restored_target.display())
+                }))
             }
             Kind::CharDevice | Kind::BlockDevice => {
                 Ok((source.rdev != restored.rdev).then(|| "has another device number".into()))

@@ -49,9 +49,9 @@ pub struct Moment {
 impl Moment {
     /// Creates a trigger for a source of this size, and the receiver that it notifies.
     pub fn new(bytes_source: u64) -> (Arc<Self>, oneshot::Receiver<oneshot::Sender<()>>) {
-        let (ask, asked) = oneshot::channel();
+        let (kill_sender, kill_request) = oneshot::channel();
         let bytes_min = BYTES_STORED.min(bytes_source / SOURCE_SHARE);
-        (Arc::new(Self { bytes_min, stored: AtomicU64::new(0), ask: Mutex::new(Some(ask)) }), asked)
+        (Arc::new(Self { bytes_min, stored: AtomicU64::new(0), ask: Mutex::new(Some(kill_sender)) }), kill_request)
     }
 
     /// Requests the kill once enough is stored or the commit is uploaded, and blocks uploads until the kill is done.
@@ -62,10 +62,10 @@ impl Moment {
             return;
         }
         // Held until it is done, so that no upload slips past.
-        let mut ask = self.ask.lock().await;
-        if let Some(ask) = ask.take() {
+        let mut kill_sender = self.ask.lock().await;
+        if let Some(kill_sender) = kill_sender.take() {
             let (done, wait) = oneshot::channel();
-            if ask.send(done).is_ok() {
+            if kill_sender.send(done).is_ok() {
                 // A dropped sender counts as a reply.
                 let _ = wait.await;
             }
@@ -130,13 +130,13 @@ pub struct Loss {
 /// Waits for the request, and kills the orchestrator that the client is using. Returns `None` if none was killed.
 /// Uploads resume when this returns, because that drops `_done`.
 pub async fn lose(
-    asked: oneshot::Receiver<oneshot::Sender<()>>,
-    moment: &Moment,
+    kill_request: oneshot::Receiver<oneshot::Sender<()>>,
+    trigger: &Moment,
     link: &Link,
     stage: &mut Stage,
     clock: &dyn Clock,
 ) -> Result<Option<Loss>, CliError> {
-    let Ok(_done) = asked.await else { return Ok(None) };
+    let Ok(_done) = kill_request.await else { return Ok(None) };
     for _ in 0..ATTEMPTS_MAX {
         if let Some(orchestrator) = link.report().connected {
             let at = clock.monotonic();
@@ -145,7 +145,7 @@ pub async fn lose(
                 name,
                 address: address.to_string(),
                 at,
-                bytes_stored: moment.stored(),
+                bytes_stored: trigger.stored(),
             }));
         }
         clock.sleep(PAUSE).await;

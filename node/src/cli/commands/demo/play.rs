@@ -58,12 +58,12 @@ pub async fn play(args: &Args, output: Output, stage: &mut Stage) -> Result<Repo
 
     // First, so that its files have settled when they are backed up: one that was
     // changed less than two seconds before is read again by the next backup.
-    let real = client_env(&stage.path("client")).await?;
-    let player = Player { env: real.env().clone(), output };
-    let extra = sample::location(&stage.path(""), user_source.is_none());
+    let real_env = client_env(&stage.path("client")).await?;
+    let player = Player { env: real_env.env().clone(), output };
+    let sample_dir = sample::location(&stage.path(""), user_source.is_none());
     step(if user_source.is_none() { "creating a sample tree" } else { "creating a few extra files to change later" });
-    player.make(&extra, user_source.is_none()).await?;
-    let settled = player.env.clock.monotonic() + SETTLES;
+    player.make(&sample_dir, user_source.is_none()).await?;
+    let settled_at = player.env.clock.monotonic() + SETTLES;
 
     step(&match stage.elsewhere() {
         None => "starting three orchestrators and a storage as separate processes".into(),
@@ -71,26 +71,26 @@ pub async fn play(args: &Args, output: Output, stage: &mut Stage) -> Result<Repo
             format!("starting three orchestrators as separate processes; the storage is {}", storage.endpoint)
         }
     });
-    let new = NewToken { domain: DOMAIN, uses: 1, lasts: TOKEN_LASTS, tags: &[], name: "demo" };
-    let token = set_up(stage, async |session| Ok(new.make(session).await?.0)).await?;
-    let sources: Vec<PathBuf> = user_source.iter().cloned().chain([extra.clone()]).collect();
+    let new_token = NewToken { domain: DOMAIN, uses: 1, lasts: TOKEN_LASTS, tags: &[], name: "demo" };
+    let token = set_up(stage, async |session| Ok(new_token.make(session).await?.0)).await?;
+    let sources: Vec<PathBuf> = user_source.iter().cloned().chain([sample_dir.clone()]).collect();
 
     step("enrolling a client with a single-use token");
     actors_client::enroll(&player.env, &token, "demo-client").await?;
-    player.env.clock.sleep(settled.saturating_sub(player.env.clock.monotonic())).await;
+    player.env.clock.sleep(settled_at.saturating_sub(player.env.clock.monotonic())).await;
 
     step("backing up, and killing the client's orchestrator halfway");
     let (client, first, loss) = player.first_backup(&sources, stage).await?;
     let mut client = client;
     let failover = loss.as_ref().and_then(|loss| client.link().report().failover_done?.checked_sub(loss.at));
-    let went_on_with = client.link().report().connected.map(|orchestrator| orchestrator.name);
+    let last_orchestrator = client.link().report().connected.map(|orchestrator| orchestrator.name);
 
     step("changing a few files, and backing up again");
     let files = player.env.files.clone();
-    let changed = extra.clone();
+    let changed = sample_dir.clone();
     run_blocking(&*player.env.blocking, move || sample::change(&*files, &changed))
         .await
-        .map_err(|error| CliError::file("change", &extra, &error))?;
+        .map_err(|error| CliError::file("change", &sample_dir, &error))?;
     let began = player.env.clock.now();
     let second = player.backup(&mut client, &sources, "after a change").await?;
 
@@ -107,7 +107,7 @@ pub async fn play(args: &Args, output: Output, stage: &mut Stage) -> Result<Repo
     let verified = player.verify(&mut client).await?;
     let bytes_via_orchestrators = client.link().report().bytes_sent;
     client.close().await?;
-    real.close().await;
+    real_env.close().await;
 
     step("trying to enroll a second client with the spent token");
     let token_refusal = second_key(stage, &token).await?;
@@ -122,7 +122,7 @@ pub async fn play(args: &Args, output: Output, stage: &mut Stage) -> Result<Repo
         second,
         loss,
         failover,
-        went_on_with,
+        went_on_with: last_orchestrator,
         restored,
         restore_took,
         comparison,
@@ -162,17 +162,17 @@ pub async fn set_up<T>(
     let home = stage.path("home");
     // The root key of the demo's cluster protects nothing for longer than the demo.
     let passphrase = Passphrase::new("demo");
-    let new = NewCluster { name: "demo", candidates: &candidates, admin: "demo", passphrase: &passphrase };
-    new.make(&home).await?;
+    let new_cluster = NewCluster { name: "demo", candidates: &candidates, admin: "demo", passphrase: &passphrase };
+    new_cluster.make(&home).await?;
     let session = OperatorSession::open(&home).await?;
-    let made = async {
+    let result = async {
         NewStorage::new(access.storage, access.credential).add(&session).await?;
         stage.stores();
         session.create_domain(DOMAIN, "demo", Trust::Trusting, Cipher::Aes256Gcm).await?;
         then(&session).await
     }
     .await;
-    session.close(made).await
+    session.close(result).await
 }
 
 /// Tries to enroll a second client with the token. Returns the error message if that is refused.
@@ -193,12 +193,12 @@ struct Player {
 }
 
 impl Player {
-    async fn make(&self, root: &Path, alone: bool) -> Result<(), CliError> {
+    async fn make(&self, root: &Path, is_only_source: bool) -> Result<(), CliError> {
         let files = self.env.files.clone();
         let directory = root.to_path_buf();
-        let size = if alone { sample::WHOLE } else { sample::SMALL };
-        let made = run_blocking(&*self.env.blocking, move || sample::make(&*files, &directory, size)).await;
-        made.map_err(|error| CliError::file("create", root, &error))
+        let size = if is_only_source { sample::WHOLE } else { sample::SMALL };
+        let created = run_blocking(&*self.env.blocking, move || sample::make(&*files, &directory, size)).await;
+        created.map_err(|error| CliError::file("create", root, &error))
     }
 
     /// Makes the first backup, and kills the client's orchestrator during it. The loss is `None` if none was killed.
@@ -213,18 +213,18 @@ impl Player {
             run_blocking(&*self.env.blocking, move || counted.iter().map(|source| bytes_below(&*files, source)).sum())
                 .await;
         let progress = Arc::new(Progress::default());
-        let (moment, asked) = Moment::new(bytes);
+        let (trigger, kill_request) = Moment::new(bytes);
         let mut env = self.env.clone();
-        env.storages = Arc::new(WatchedStorages { inner: env.storages, moment: moment.clone() });
+        env.storages = Arc::new(WatchedStorages { inner: env.storages, moment: trigger.clone() });
         let mut client = Client::open(&env, Pace::Busy)?;
         let link = client.link().clone();
         let started = env.clock.monotonic();
         let shown = Shown { verb: "backing up", moved: "uploaded", bytes_total: None };
         let mut loss = None;
         let outcome = {
-            let job = client.backup(request(sources, "first"), progress.clone(), CancellationToken::new());
-            let mut backup = pin!(watch(self.output, env.clock.clone(), shown, &progress, Box::pin(job)));
-            let mut losing = pin!(lose(asked, &moment, &link, stage, &*env.clock));
+            let running = client.backup(request(sources, "first"), progress.clone(), CancellationToken::new());
+            let mut backup = pin!(watch(self.output, env.clock.clone(), shown, &progress, Box::pin(running)));
+            let mut losing = pin!(lose(kill_request, &trigger, &link, stage, &*env.clock));
             loop {
                 tokio::select! {
                     done = &mut backup => break done?,
@@ -242,9 +242,9 @@ impl Player {
         let progress = Arc::new(Progress::default());
         let started = clock.monotonic();
         let shown = Shown { verb: "backing up", moved: "uploaded", bytes_total: None };
-        let job = client.backup(request(sources, description), progress.clone(), CancellationToken::new());
+        let backup = client.backup(request(sources, description), progress.clone(), CancellationToken::new());
         let Outcome { stats, problems, .. } =
-            watch(self.output, clock.clone(), shown, &progress, Box::pin(job)).await?;
+            watch(self.output, clock.clone(), shown, &progress, Box::pin(backup)).await?;
         Ok(Backup { stats, problems, took: clock.monotonic() - started })
     }
 
@@ -265,8 +265,8 @@ impl Player {
         };
         let started = clock.monotonic();
         let shown = Shown { verb: "restoring", moved: "fetched", bytes_total: None };
-        let job = client.restore(request, progress.clone(), CancellationToken::new());
-        let restored = watch(self.output, clock.clone(), shown, &progress, Box::pin(job)).await?;
+        let restore = client.restore(request, progress.clone(), CancellationToken::new());
+        let restored = watch(self.output, clock.clone(), shown, &progress, Box::pin(restore)).await?;
         Ok((restored, clock.monotonic() - started))
     }
 
@@ -275,9 +275,9 @@ impl Player {
         let clock = self.env.clock.clone();
         let progress = Arc::new(Progress::default());
         let shown = Shown { verb: "verifying", moved: "fetched", bytes_total: None };
-        let job =
+        let verification =
             client.verify(&snapshots, ReadData::All, JobLimits::default(), progress.clone(), CancellationToken::new());
-        Ok(watch(self.output, clock, shown, &progress, Box::pin(job)).await?)
+        Ok(watch(self.output, clock, shown, &progress, Box::pin(verification)).await?)
     }
 }
 
@@ -304,12 +304,12 @@ fn bytes_below(files: &dyn env::Files, root: &Path) -> u64 {
     while let Some((directory, name)) = stack.pop() {
         let Ok(name) = Name::new(&name) else { continue };
         match directory.stat(name) {
-            Ok(found) if found.kind == Kind::Directory => {
+            Ok(metadata) if metadata.kind == Kind::Directory => {
                 let Ok(below) = directory.directory(name) else { continue };
                 let names = below.names().unwrap_or_default();
                 stack.extend(names.iter().map(|name| (below.clone(), name.to_owned())));
             }
-            Ok(found) if found.kind == Kind::File => bytes += found.len,
+            Ok(metadata) if metadata.kind == Kind::File => bytes += metadata.len,
             _ => {}
         }
     }

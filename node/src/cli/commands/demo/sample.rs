@@ -119,8 +119,8 @@ impl Maker<'_> {
             ("latin", b"caf\xe9 in Latin-1"),
         ];
         for (name, target) in links {
-            let made = self.files.directory(root)?.symlink(Name::new(name)?, OsStr::from_bytes(target))?;
-            made.set_attributes(&attributes(Kind::Symlink, 0o777, 12))?;
+            let link = self.files.directory(root)?.symlink(Name::new(name)?, OsStr::from_bytes(target))?;
+            link.set_attributes(&attributes(Kind::Symlink, 0o777, 12))?;
         }
         self.directory(&root.join("links"))?;
         self.file(&root.join("first name"), &prose(500, 20_000), 0o644, 13)?;

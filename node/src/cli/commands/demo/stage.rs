@@ -210,7 +210,8 @@ impl Stage {
         for process in self.agents.iter_mut().chain(orchestrators).chain(&mut self.storage) {
             process.end().await;
         }
-        if let Some(elsewhere) = self.elsewhere.as_ref().filter(|_| self.stored)
+        if self.stored
+            && let Some(elsewhere) = &self.elsewhere
             && let Err(trouble) = elsewhere.clear().await
         {
             say(&format!("Note: {trouble}"));
@@ -267,9 +268,9 @@ fn given(path: &Path) -> Result<(PathBuf, bool), CliError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok((path.to_path_buf(), true)),
         Err(error) => Err(CliError::file("work in", path, &error)),
     }
-    .and_then(|(path, made)| {
+    .and_then(|(path, is_created)| {
         fs::create_dir_all(&path).map_err(|error| CliError::file("create", &path, &error))?;
-        Ok((path, made))
+        Ok((path, is_created))
     })
 }
 
@@ -278,9 +279,9 @@ fn quoted(path: &Path) -> String {
     serde_json::Value::from(path.to_string_lossy()).to_string()
 }
 
-/// Removes what is in `path`, and `path` itself if `whole`. Directories that
+/// Removes what is in `path`, and `path` itself if `removes_itself`. Directories that
 /// were restored without the right to write in them get it back first.
-fn remove(path: &Path, whole: bool) -> io::Result<()> {
+fn remove(path: &Path, removes_itself: bool) -> io::Result<()> {
     for entry in fs::read_dir(path)? {
         let entry = entry?;
         if entry.file_type()?.is_dir() {
@@ -290,5 +291,5 @@ fn remove(path: &Path, whole: bool) -> io::Result<()> {
             fs::remove_file(entry.path())?;
         }
     }
-    if whole { fs::remove_dir(path) } else { Ok(()) }
+    if removes_itself { fs::remove_dir(path) } else { Ok(()) }
 }

@@ -33,14 +33,14 @@ pub async fn find(
             slot.send(format!("  {}:{}", snapshot.short(), safe_path(path)));
         }
     };
-    let never = CancellationToken::new();
-    let mut search = pin!(snapshots::find(catalog, pattern, under, limit, &mut on_match, &never));
-    if let Ok(found) = tokio::time::timeout(QUIET_TIME, &mut search).await {
-        return found;
+    let never_cancelled = CancellationToken::new();
+    let mut search = pin!(snapshots::find(catalog, pattern, under, limit, &mut on_match, &never_cancelled));
+    if let Ok(results) = tokio::time::timeout(QUIET_TIME, &mut search).await {
+        return results;
     }
     for shown in 0..SHOWN_MAX {
         let line = tokio::select! {
-            found = &mut search => return found,
+            results = &mut search => return results,
             Some(line) = matches.recv() => line,
         };
         if shown == 0 {

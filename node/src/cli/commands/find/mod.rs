@@ -122,24 +122,24 @@ async fn find(
 ) -> Result<Exit, CliError> {
     session.list(Some(under)).await?;
     let limit = args.limit.map_or(PATHS_MAX, |limit| limit as usize);
-    let found = first_matches::find(&session.catalog, pattern, under, limit, output).await?;
-    let is_empty = |found: &SearchResults| found.paths.is_empty() && found.unreadable.is_empty();
+    let results = first_matches::find(&session.catalog, pattern, under, limit, output).await?;
+    let is_empty = |results: &SearchResults| results.paths.is_empty() && results.unreadable.is_empty();
     // If nothing matches, check whether any snapshot has the directory of --under at all.
     let lacks_directory = under.parent().is_some()
-        && is_empty(&found)
+        && is_empty(&results)
         && snapshots::versions(&session.catalog, under, &CancellationToken::new()).await.as_ref().is_ok_and(is_empty);
-    report::require_snapshots(&found, session.catalog.filter())?;
+    report::require_snapshots(&results, session.catalog.filter())?;
 
-    print_matches(&found, args.long, output);
-    let versions = found.paths.iter().map(|path| path.versions.len()).sum();
-    let searched = Searched::new(&found);
-    output.object(Report { paths: found.paths.len(), versions, truncated: found.is_truncated, searched });
-    output.status(&summary(session, &found, versions, args));
+    print_matches(&results, args.long, output);
+    let versions = results.paths.iter().map(|path| path.versions.len()).sum();
+    let searched = Searched::new(&results);
+    output.object(Report { paths: results.paths.len(), versions, truncated: results.is_truncated, searched });
+    output.status(&summary(session, &results, versions, args));
     if lacks_directory {
         output.note(&format!("Note: {} is not in any of these snapshots.", safe_path(under)));
     }
-    let exit = report::note_unreadable(&found, output);
-    if !found.is_truncated {
+    let exit = report::note_unreadable(&results, output);
+    if !results.is_truncated {
         return Ok(exit);
     }
     output.note(&format!("Note: more paths match. Narrow the search, or raise --limit above {limit}."));
@@ -160,24 +160,25 @@ fn resolve_dots(pattern: &str) -> Result<String, CliError> {
     Ok(format!("{}/{rest}", repo::escape_pattern(base.to_string_lossy().trim_end_matches('/'))))
 }
 
-fn print_matches(found: &SearchResults, long: bool, output: Output) {
+fn print_matches(results: &SearchResults, long: bool, output: Output) {
     let mut table = Table { long, time_width: 0 };
-    if let Some(first) = found.listing.first().filter(|_| !output.is_json() && !found.paths.is_empty()) {
+    let needs_header = !output.is_json() && !results.paths.is_empty();
+    if needs_header && let Some(first) = results.listing.first() {
         // The abbreviation of the time zone may be one letter longer in summer.
         table.time_width = human::time(first.record.taken_at()).len() + 1;
         let main = ["SNAPSHOT", "LAST BACKUP", "SNAPSHOTS", "SIZE", "PATH"];
         let details = ["MODE", "UID", "GID", "MODIFIED"];
         line(&table.row(main.map(String::from), details.map(String::from)));
     }
-    for path in &found.paths {
+    for path in &results.paths {
         for version in &path.versions {
             let is_written = if output.is_json() {
                 json_line(Match {
                     path: path.path.to_string_lossy().into_owned(),
-                    version: VersionInfo::new(found, version),
+                    version: VersionInfo::new(results, version),
                 })
             } else {
-                line(&table.version(found, path, version))
+                line(&table.version(results, path, version))
             };
             if !is_written {
                 return;
@@ -193,15 +194,15 @@ struct Table {
 }
 
 impl Table {
-    fn version(&self, found: &SearchResults, path: &FoundPath, version: &Version) -> String {
-        let source = found.source_of(version);
+    fn version(&self, results: &SearchResults, path: &FoundPath, version: &Version) -> String {
+        let source = results.source_of(version);
         let attributes = &version.entry.attributes;
         let main = [
-            source.map(|it| it.record.id.short()).unwrap_or_default(),
-            source.map(|it| human::time(it.record.taken_at())).unwrap_or_default(),
+            source.map(|snapshot| snapshot.record.id.short()).unwrap_or_default(),
+            source.map(|snapshot| human::time(snapshot.record.taken_at())).unwrap_or_default(),
             human::count(version.snapshots.count() as u64),
             report::size_text(version),
-            report::path_text(found, &path.path, version),
+            report::path_text(results, &path.path, version),
         ];
         let details = || {
             let mode = format!("{}{:04o}", kind(&version.entry.what).1, attributes.mode);
@@ -218,21 +219,22 @@ impl Table {
     }
 }
 
-fn summary(session: &ReaderSession, found: &SearchResults, versions: usize, args: &Args) -> String {
-    let snapshots = human::counted(found.listing.len() as u64, "snapshot");
-    let Some((path, version)) = report::example(found, session) else {
+fn summary(session: &ReaderSession, results: &SearchResults, versions: usize, args: &Args) -> String {
+    let snapshots = human::counted(results.listing.len() as u64, "snapshot");
+    let Some((path, version)) = report::example(results, session) else {
         if !args.more_words.is_empty() {
             return format!("No path in {snapshots} has all of the words {:?}. Put a glob in quotes.", args.pattern);
         }
-        let may_be_case = !args.ignore_case && args.pattern.chars().any(|it| it.is_uppercase() || "*?[{/".contains(it));
+        let may_be_case =
+            !args.ignore_case && args.pattern.chars().any(|letter| letter.is_uppercase() || "*?[{/".contains(letter));
         let advice = if may_be_case { " Add -i to ignore case." } else { "" };
         return format!("Nothing in {snapshots} matches {:?}.{advice}", args.pattern);
     };
     format!(
         "\nFound {} of {} in {snapshots}. To get one back, give its snapshot and path:\n{}",
         human::counted(versions as u64, "version"),
-        human::counted(found.paths.len() as u64, "path"),
-        report::restore_commands(found, path, version, &args.read)
+        human::counted(results.paths.len() as u64, "path"),
+        report::restore_commands(results, path, version, &args.read)
     )
 }
 

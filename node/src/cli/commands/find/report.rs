@@ -37,11 +37,11 @@ pub struct VersionInfo {
 }
 
 impl VersionInfo {
-    pub fn new(found: &SearchResults, version: &Version) -> Self {
-        let times = || found.snapshots_of(version).map(|it| it.record.taken_at().0);
+    pub fn new(results: &SearchResults, version: &Version) -> Self {
+        let times = || results.snapshots_of(version).map(|snapshot| snapshot.record.taken_at().0);
         Self {
-            snapshot: found.source_of(version).map(|it| it.record.id.to_string()),
-            snapshots: found.snapshots_of(version).map(|it| it.record.id.to_string()).collect(),
+            snapshot: results.source_of(version).map(|snapshot| snapshot.record.id.to_string()),
+            snapshots: results.snapshots_of(version).map(|snapshot| snapshot.record.id.to_string()).collect(),
             first_taken_ms: times().next(),
             last_taken_ms: times().next_back(),
             entry: EntryInfo::new(&version.entry),
@@ -64,19 +64,19 @@ struct UnreadableInfo {
 }
 
 impl Searched {
-    pub fn new(found: &SearchResults) -> Self {
-        let unreadable = found.unreadable.iter().map(|it| UnreadableInfo {
-            snapshot: it.snapshot.to_string(),
-            path: it.path.to_string_lossy().into_owned(),
-            reason: it.error.full_message(),
+    pub fn new(results: &SearchResults) -> Self {
+        let unreadable = results.unreadable.iter().map(|failure| UnreadableInfo {
+            snapshot: failure.snapshot.to_string(),
+            path: failure.path.to_string_lossy().into_owned(),
+            reason: failure.error.full_message(),
         });
-        Self { snapshots_searched: found.listing.len(), unreadable: unreadable.collect() }
+        Self { snapshots_searched: results.listing.len(), unreadable: unreadable.collect() }
     }
 }
 
 /// Fails if there was nothing to search, which must not look as if the file had never been backed up.
-pub fn require_snapshots(found: &SearchResults, filter: &SnapshotFilter) -> Result<(), CliError> {
-    match (found.listing.is_empty(), filter.is_empty()) {
+pub fn require_snapshots(results: &SearchResults, filter: &SnapshotFilter) -> Result<(), CliError> {
+    match (results.listing.is_empty(), filter.is_empty()) {
         (false, _) => Ok(()),
         (true, false) => Err(no_match_of(filter)),
         (true, true) => Err(NoMatch::NoSnapshots.into()),
@@ -84,12 +84,17 @@ pub fn require_snapshots(found: &SearchResults, filter: &SnapshotFilter) -> Resu
 }
 
 /// Reports what could not be searched, and returns the exit code.
-pub fn note_unreadable(found: &SearchResults, output: Output) -> Exit {
-    if found.unreadable.is_empty() {
+pub fn note_unreadable(results: &SearchResults, output: Output) -> Exit {
+    if results.unreadable.is_empty() {
         return Exit::Success;
     }
-    for it in found.unreadable.iter().take(UNREADABLE_PRINTED_MAX) {
-        output.note(&format!("{}:{}: {}", it.snapshot.short(), safe_path(&it.path), safe(&it.error.full_message())));
+    for failure in results.unreadable.iter().take(UNREADABLE_PRINTED_MAX) {
+        output.note(&format!(
+            "{}:{}: {}",
+            failure.snapshot.short(),
+            safe_path(&failure.path),
+            safe(&failure.error.full_message())
+        ));
     }
     output.note(&format!(
         "The results may be incomplete, because parts of some snapshots cannot be read. Run {}.",
@@ -104,18 +109,18 @@ pub fn size_text(version: &Version) -> String {
 }
 
 /// A path with a slash or a link target, and warnings about the snapshot that is offered.
-pub fn path_text(found: &SearchResults, path: &Path, version: &Version) -> String {
+pub fn path_text(results: &SearchResults, path: &Path, version: &Version) -> String {
     let path = match &version.entry.what {
         What::Directory { .. } => listed_path(path, true),
         What::Symlink { target } => format!("{} -> {}", safe_path(path), escaped(target)),
         _ => safe_path(path),
     };
-    format!("{path}{}", source_labels(found, version))
+    format!("{path}{}", source_labels(results, version))
 }
 
 /// Warnings about the snapshot that is offered for a version, each in parentheses.
-pub fn source_labels(found: &SearchResults, version: &Version) -> String {
-    let Some(source) = found.source_of(version) else { return String::new() };
+pub fn source_labels(results: &SearchResults, version: &Version) -> String {
+    let Some(source) = results.source_of(version) else { return String::new() };
     labels(&[
         (!source.record.commit.complete, "in a partial snapshot"),
         (!source.is_committed, "in an interrupted snapshot"),
@@ -124,11 +129,12 @@ pub fn source_labels(found: &SearchResults, version: &Version) -> String {
 }
 
 /// The version of the first path that an example restores: the one from before a loss, or else the newest.
-pub fn example<'a>(found: &'a SearchResults, session: &ReaderSession) -> Option<(&'a Path, &'a Version)> {
-    let first = found.paths.first()?;
+pub fn example<'a>(results: &'a SearchResults, session: &ReaderSession) -> Option<(&'a Path, &'a Version)> {
+    let first = results.paths.first()?;
     let newest = first.versions.first()?;
     let version_before = |loss: &Loss| {
-        let is_before = |version: &&Version| found.snapshots_of(version).any(|it| it.record.id == loss.earlier.id);
+        let is_before =
+            |version: &&Version| results.snapshots_of(version).any(|snapshot| snapshot.record.id == loss.earlier.id);
         let before = first.versions.iter().find(is_before)?;
         loss.affects(Some(&before.entry.what), Some(&newest.entry.what)).then_some(before)
     };
@@ -136,8 +142,8 @@ pub fn example<'a>(found: &'a SearchResults, session: &ReaderSession) -> Option<
 }
 
 /// The commands that bring a version back, indented and ready to be copied into a shell.
-pub fn restore_commands(found: &SearchResults, path: &Path, version: &Version, read: &ReadArgs) -> String {
-    let id = found.source_of(version).map(|it| it.record.id.short()).unwrap_or_default();
+pub fn restore_commands(results: &SearchResults, path: &Path, version: &Version, read: &ReadArgs) -> String {
+    let id = results.source_of(version).map(|snapshot| snapshot.record.id.short()).unwrap_or_default();
     let path = Word::path(path);
     let options = read.options();
     let restore = command!("nuthatch restore {}:{} ./restored", id, path).words(&options);

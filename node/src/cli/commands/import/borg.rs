@@ -147,19 +147,19 @@ impl History for Borg<'_> {
 
     async fn list(&self, env: &Env) -> Result<Vec<OldSnapshot>, CliError> {
         let list: List = program::list(env, self.borg(&["list", "--json", "--format", "{hostname}{comment}"])).await?;
-        let convert = |it: Listed| -> Result<OldSnapshot, CliError> {
-            let taken_at = program::time(&it.start).or_else(|_| program::time(&format!("{}Z", it.start)))?;
+        let convert = |archive: Listed| -> Result<OldSnapshot, CliError> {
+            let taken_at = program::time(&archive.start).or_else(|_| program::time(&format!("{}Z", archive.start)))?;
             Ok(OldSnapshot {
-                id: it.id,
+                id: archive.id,
                 taken_at,
-                host: it.hostname,
-                description: if it.comment.is_empty() {
-                    it.name.clone()
+                host: archive.hostname,
+                description: if archive.comment.is_empty() {
+                    archive.name.clone()
                 } else {
-                    format!("{}: {}", it.name, it.comment)
+                    format!("{}: {}", archive.name, archive.comment)
                 },
-                series: without_dates(&it.name, it.start.parse().unwrap_or_default()),
-                name: it.name,
+                series: without_dates(&archive.name, archive.start.parse().unwrap_or_default()),
+                name: archive.name,
                 ..OldSnapshot::default()
             })
         };
@@ -208,7 +208,9 @@ fn survey(items: impl BufRead) -> io::Result<Survey> {
         survey.sources.retain(|source| !source.starts_with(&path));
         survey.sources.insert(path.clone());
         if survey.sources.len() > SOURCES_MAX {
-            let common = path.ancestors().find(|parent| survey.sources.iter().all(|it| it.starts_with(parent)));
+            let common = path
+                .ancestors()
+                .find(|parent| survey.sources.iter().all(|other_source| other_source.starts_with(parent)));
             survey.sources = common.map(Path::to_owned).into_iter().collect();
         }
     }

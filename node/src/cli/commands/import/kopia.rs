@@ -208,13 +208,15 @@ impl Kopia<'_> {
 
     /// Describes the snapshots that the list lacks, and the wanted sources that have only checkpoints.
     fn unimportable(&self, manifests: &[Manifest], listed: &[Listed]) -> Vec<String> {
-        let ids: BTreeSet<&String> = listed.iter().map(|it| &it.id).collect();
-        let unlisted = manifests.iter().filter(|it| !ids.contains(&it.id));
-        let mut reasons: Vec<String> = unlisted.map(|it| format!("Kopia cannot read {}", safe(&it.id))).collect();
+        let ids: BTreeSet<&String> = listed.iter().map(|snapshot| &snapshot.id).collect();
+        let unlisted = manifests.iter().filter(|snapshot| !ids.contains(&snapshot.id));
+        let mut reasons: Vec<String> =
+            unlisted.map(|snapshot| format!("Kopia cannot read {}", safe(&snapshot.id))).collect();
 
-        let mut known: BTreeSet<&Source> = listed.iter().filter(|it| it.is_complete()).map(|it| &it.source).collect();
+        let mut seen_sources: BTreeSet<&Source> =
+            listed.iter().filter(|snapshot| snapshot.is_complete()).map(|snapshot| &snapshot.source).collect();
         for Listed { source, .. } in listed {
-            if self.args.history.wants_all_of(&source.host) && known.insert(source) {
+            if self.args.history.wants_all_of(&source.host) && seen_sources.insert(source) {
                 reasons.push(format!("Kopia has never completed a backup of {}", safe(&source.path)));
             }
         }
@@ -238,23 +240,24 @@ impl History for Kopia<'_> {
         let manifests: Vec<Manifest> = program::list(env, manifests).await?;
         let listed: Vec<Listed> = program::list(env, self.kopia(&["snapshot", "list", "--all", "--json"])).await?;
         *self.lost.borrow_mut() = self.unimportable(&manifests, &listed);
-        *self.users.borrow_mut() = listed.iter().map(|it| format!("{}@{}", it.source.user, it.source.host)).collect();
+        *self.users.borrow_mut() =
+            listed.iter().map(|snapshot| format!("{}@{}", snapshot.source.user, snapshot.source.host)).collect();
         let mut snapshots = Vec::new();
-        for it in listed.into_iter().filter(Listed::is_complete) {
+        for snapshot in listed.into_iter().filter(Listed::is_complete) {
             let tag = |(key, value): (String, String)| format!("{}:{value}", key.strip_prefix("tag:").unwrap_or(&key));
-            self.roots.borrow_mut().extend(it.root_entry.map(|root| (it.id.clone(), root)));
+            self.roots.borrow_mut().extend(snapshot.root_entry.map(|root| (snapshot.id.clone(), root)));
             snapshots.push(OldSnapshot {
                 // `kopia restore` accepts no prefix of an id.
-                name: it.id.clone(),
-                id: it.id,
-                taken_at: program::time(&it.start_time)?,
-                host: it.source.host,
-                sources: vec![program::source(&it.source.path)],
-                series: it.source.user,
-                tags: it.tags.into_iter().flatten().map(tag).collect(),
-                pins: it.pins.unwrap_or_default(),
-                description: it.description,
-                bytes: it.stats.and_then(|stats| stats.total_size),
+                name: snapshot.id.clone(),
+                id: snapshot.id,
+                taken_at: program::time(&snapshot.start_time)?,
+                host: snapshot.source.host,
+                sources: vec![program::source(&snapshot.source.path)],
+                series: snapshot.source.user,
+                tags: snapshot.tags.into_iter().flatten().map(tag).collect(),
+                pins: snapshot.pins.unwrap_or_default(),
+                description: snapshot.description,
+                bytes: snapshot.stats.and_then(|stats| stats.total_size),
             });
         }
         Ok(snapshots)

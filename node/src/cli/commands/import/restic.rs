@@ -123,7 +123,7 @@ struct Restic<'a> {
 /// Describes the snapshots that have a file in the repository and are not in the list. `restic snapshots` skips those
 /// that it cannot read, and still exits with 0.
 fn unlisted(files: &[String], listed: &[Listed]) -> Vec<String> {
-    let listed: BTreeSet<&str> = listed.iter().map(|it| it.id.as_str()).collect();
+    let listed: BTreeSet<&str> = listed.iter().map(|snapshot| snapshot.id.as_str()).collect();
     let ids = files.iter().filter(|line| line.len() == 64 && line.bytes().all(|byte| byte.is_ascii_hexdigit()));
     ids.filter(|id| !listed.contains(id.as_str())).map(|id| format!("restic cannot read {}", &id[..8])).collect()
 }
@@ -168,20 +168,21 @@ impl History for Restic<'_> {
         let listed: Option<Vec<Listed>> = program::list(env, self.restic(&["snapshots", "--json"])).await?;
         let listed = listed.unwrap_or_default();
         *self.lost.borrow_mut() = unlisted(&files, &listed);
-        let file_count = |it: &Listed| Some((it.id.clone(), it.summary.as_ref()?.total_files_processed?));
+        let file_count =
+            |snapshot: &Listed| Some((snapshot.id.clone(), snapshot.summary.as_ref()?.total_files_processed?));
         *self.files.borrow_mut() = listed.iter().filter_map(file_count).collect();
-        let convert = |it: Listed| -> Result<OldSnapshot, CliError> {
+        let convert = |snapshot: Listed| -> Result<OldSnapshot, CliError> {
             Ok(OldSnapshot {
-                name: it.id.chars().take(8).collect(),
-                id: it.id,
-                taken_at: program::time(&it.time)?,
-                host: it.hostname,
-                sources: it.paths.iter().flatten().map(|path| program::source(path)).collect(),
+                name: snapshot.id.chars().take(8).collect(),
+                id: snapshot.id,
+                taken_at: program::time(&snapshot.time)?,
+                host: snapshot.hostname,
+                sources: snapshot.paths.iter().flatten().map(|path| program::source(path)).collect(),
                 series: String::new(),
-                tags: it.tags.unwrap_or_default(),
+                tags: snapshot.tags.unwrap_or_default(),
                 pins: Vec::new(),
                 description: String::new(),
-                bytes: it.summary.and_then(|summary| summary.total_bytes_processed),
+                bytes: snapshot.summary.and_then(|summary| summary.total_bytes_processed),
             })
         };
         listed.into_iter().map(convert).collect()

@@ -56,15 +56,15 @@ pub async fn store(
     done.map_err(stopped("import", "Run the same command again. It reuses the data that was already uploaded."))
 }
 
-/// Runs a job, and cancels it on Ctrl-C. A second Ctrl-C does not wait for it to end.
+/// Runs an import, and cancels it on Ctrl-C. A second Ctrl-C does not wait for it to end.
 pub async fn until_stopped<T>(
     output: Output,
     cancel: &CancellationToken,
-    job: impl Future<Output = Result<T, CliError>>,
+    import: impl Future<Output = Result<T, CliError>>,
 ) -> Result<T, CliError> {
     let mut signals =
         StopSignals::listen().map_err(|error| CliError::internal(format!("cannot listen for signals: {error}")))?;
-    let mut job = pin!(job);
+    let mut import = pin!(import);
     loop {
         tokio::select! {
             // Ctrl-C also ends the export program, and that must not be reported as its failure.
@@ -76,7 +76,7 @@ pub async fn until_stopped<T>(
                 output.status("stopping (press Ctrl-C again to abort immediately)");
                 cancel.cancel();
             }
-            done = &mut job => return done,
+            done = &mut import => return done,
         }
     }
 }

@@ -194,7 +194,8 @@ fn is_same_archive(snapshot: &Snapshot, import: &Import) -> bool {
     let file_name = |origin: &str| Some(Path::new(origin.strip_prefix(ORIGIN_PREFIX)?).file_name()?.to_owned());
     let has_same_name =
         ImportOrigin::name_in(&snapshot.manifest.program).and_then(file_name) == file_name(&import.origin.name);
-    let has_same_sources = import.sources.is_empty() || repo::sources(snapshot).any(|it| import.sources.contains(&it));
+    let has_same_sources =
+        import.sources.is_empty() || repo::sources(snapshot).any(|source| import.sources.contains(&source));
     has_same_name && has_same_sources && snapshot.manifest.host == import.host
 }
 
@@ -214,7 +215,7 @@ fn open(path: &Path) -> Result<(Archive, Option<UnixMillis>), CliError> {
         return Err(CliError::invalid(format!("{} is a directory, not an archive", safe_path(path)))
             .hint(format!("Back it up with {}.", command!("nuthatch backup"))));
     }
-    let modified = metadata.modified().ok().filter(|_| metadata.is_file());
+    let modified = if metadata.is_file() { metadata.modified().ok() } else { None };
     let millis = modified.and_then(|time| u64::try_from(time.duration_since(UNIX_EPOCH).ok()?.as_millis()).ok());
     let mut first = tar::Header::new_old();
     // This fails for a named pipe, which is then read like standard input.

@@ -105,11 +105,11 @@ pub fn empty(args: &EmptyArgs, output: Output) -> Result<(), CliError> {
         .map(|(location, TrashStats { objects, bytes })| LocationReport { location, objects, bytes })
         .collect();
     let report = EmptyReport { acted: args.yes, objects, bytes, locations };
-    let describe = |it: &LocationReport| {
+    let describe = |trashed: &LocationReport| {
         format!(
             "permanently remove {} of {} from the trash, so that no earlier prune there can be undone",
-            amount(it.objects, it.bytes),
-            it.location
+            amount(trashed.objects, trashed.bytes),
+            trashed.location
         )
     };
     let would: Vec<String> = report.locations.iter().map(describe).collect();

@@ -92,11 +92,11 @@ pub fn excluded(newer: &SnapshotRecord, older: &SnapshotRecord, rules: &[&str]) 
     note("excluded", text, Some(older.id))
 }
 
-pub fn later_unused(job: &RecoveryJob, count: usize) -> Wording {
+pub fn later_unused(recovery: &RecoveryJob, count: usize) -> Wording {
     let text = format!(
         "This continues the recovery that began at {}, and leaves out {} made since. To start anew from the newest \
          snapshots, first run {}.",
-        human::time(job.started),
+        human::time(recovery.started),
         human::counted(count as u64, "snapshot"),
         Cure::AbandonRecovery
     );

@@ -21,7 +21,7 @@ pub enum Destination {
     Drives(PathBuf),
 }
 
-/// A directory of a snapshot, or all of it, with the target to which one job restores it.
+/// A directory of a snapshot, or all of it, with the target to which it is restored.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Route {
     pub start: Option<PathBuf>,
@@ -37,7 +37,7 @@ impl Destination {
         if is_all_drives || is_only_drive { Self::Drives(target.into()) } else { Self::Below(target.into()) }
     }
 
-    /// The jobs that restore a region.
+    /// The routes by which a region is restored.
     pub fn routes(&self, region: &Region) -> Vec<Route> {
         match self {
             Self::Drives(_) if region.roots().all(|root| drive_of(root).is_some()) => {

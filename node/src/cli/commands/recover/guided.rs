@@ -39,7 +39,7 @@ pub async fn ask(args: &mut Args, data: &Path, output: Output) -> Result<Option<
         let real = client_env(data).await?;
         if let Ok((profile, ..)) = Profile::enrolled(&*real.env().disk) {
             is_enrolled = true;
-            // A run that ends right after the takeover leaves new keys, and neither a job nor an agent.
+            // A run that ends right after the takeover leaves new keys, and neither a record nor an agent.
             let has_agent = is_scheduled(real.env()) || data.join(manager::CONFIG).exists();
             let is_just_taken_over = profile.present().has_new_kit() && !has_agent;
             is_unfinished = is_just_taken_over || RecoveryJob::load(real.env()).is_some();
@@ -89,7 +89,8 @@ fn ask_folder(question: &str) -> Result<PathBuf, CliError> {
 fn ask_new_folder() -> Result<PathBuf, CliError> {
     loop {
         let folder = ask_folder("Into which new folder should its files be restored?")?;
-        if !folder.is_file() && !folder.read_dir().is_ok_and(|mut entries| entries.next().is_some()) {
+        let is_in_use = folder.is_file() || folder.read_dir().is_ok_and(|mut entries| entries.next().is_some());
+        if !is_in_use {
             return Ok(folder);
         }
         say(&format!("{} is in use. Choose another.", safe_path(&folder)));

@@ -1,4 +1,4 @@
-//! The start and the end of a recovery's stored job, and `recover --abandon`.
+//! The start and the end of a recovery's stored record, and `recover --abandon`.
 
 use actors_client::{Client, RecoveryJob};
 use control::advice::Cure;
@@ -14,11 +14,11 @@ use super::{
     plan::{Layer, Plan, complete_snapshots},
 };
 
-/// The job of this run.
+/// The record of this run's recovery.
 pub struct StoredJob(RecoveryJob);
 
 impl StoredJob {
-    /// The unfinished job, or else a new one with the plan's snapshots. Nothing is stored yet.
+    /// The record of the unfinished recovery, or else a new one with the plan's snapshots. Nothing is stored yet.
     pub fn new(unfinished: Option<RecoveryJob>, plan: &Plan, now: UnixMillis) -> Self {
         let new = || RecoveryJob { started: now, candidates: plan.candidates.clone(), used: Vec::new() };
         Self(unfinished.unwrap_or_else(new))
@@ -29,7 +29,7 @@ impl StoredJob {
         &self.0.used
     }
 
-    /// Stores the job before it reads these layers, so that a run after an interruption knows whose files may be on disk.
+    /// Stores the record before these layers are read, so that a later run knows whose files may be on disk.
     pub async fn save(&mut self, client: &Client, layers: &[Layer]) {
         for layer in layers {
             if !self.0.used.contains(&layer.record.id) {
@@ -40,23 +40,23 @@ impl StoredJob {
     }
 }
 
-/// Stores a job with the current snapshots right after a takeover, because the next step may fail and a backup may
-/// follow. Nothing expires so soon, so the job need not name the snapshots that it uses yet.
+/// Stores a record with the current snapshots right after a takeover, because the next step may fail and a backup may
+/// follow. Nothing expires so soon, so the record need not name the snapshots that it uses yet.
 pub async fn begin(client: &Client, now: UnixMillis) -> Result<RecoveryJob, CliError> {
     let candidates = complete_snapshots(client).await?.iter().map(|record| record.id).collect();
-    let job = RecoveryJob { started: now, candidates, used: Vec::new() };
-    store(client, &job).await;
-    Ok(job)
+    let recovery = RecoveryJob { started: now, candidates, used: Vec::new() };
+    store(client, &recovery).await;
+    Ok(recovery)
 }
 
-/// Saves the job. A failure is only a warning, because it must not stop the recovery.
-async fn store(client: &Client, job: &RecoveryJob) {
-    if let Err(failure) = client.save_recovery_job(job.clone()).await {
+/// Saves the record. A failure is only a warning, because it must not stop the recovery.
+async fn store(client: &Client, recovery: &RecoveryJob) {
+    if let Err(failure) = client.save_recovery_job(recovery.clone()).await {
         tracing::warn!("cannot record this recovery; make no backup until it has finished: {failure}");
     }
 }
 
-/// Ends the job if everything is restored, and otherwise says how to end it.
+/// Ends the recovery if everything is restored, and otherwise says how to end it.
 pub async fn conclude(client: &Client, exit: Exit, output: Output) {
     let abandon = Cure::AbandonRecovery;
     if exit != Exit::Success {
@@ -71,7 +71,7 @@ pub async fn conclude(client: &Client, exit: Exit, output: Output) {
     }
 }
 
-/// Runs `recover --abandon`. Without a job, it still corrects the report that an earlier machine may have left.
+/// Runs `recover --abandon`. Without a record, it still corrects the report that an earlier machine may have left.
 pub async fn abandon(data: &DataArgs, output: Output) -> Result<Exit, CliError> {
     let session = data.open().await?;
     let abandoned = RecoveryJob::load(session.env()).is_some();

@@ -186,11 +186,11 @@ pub async fn run(mut args: Args, output: Output) -> Result<Exit, CliError> {
     }
     let secret = asked_secret.map_or_else(|| Secret::read(&args), Ok)?;
     args.new_kit |= matches!(secret, Secret::Token(_));
-    let real = client_env(&data).await?;
-    let began = real.env().clock.monotonic();
-    let takeover = match Box::pin(take_over(real.env(), &mut args, &secret, target.as_deref(), output)).await {
+    let real_env = client_env(&data).await?;
+    let began = real_env.env().clock.monotonic();
+    let takeover = match Box::pin(take_over(real_env.env(), &mut args, &secret, target.as_deref(), output)).await {
         stopped @ (Ok(Takeover::Declined) | Err(_)) => {
-            real.close().await;
+            real_env.close().await;
             return stopped.map(|_| Exit::Success);
         }
         Ok(takeover) => takeover,
@@ -198,7 +198,7 @@ pub async fn run(mut args: Args, output: Output) -> Result<Exit, CliError> {
     // The user has chosen the folder, so a second question would add nothing.
     args.yes |= args.is_guided;
 
-    let mut session = ClientSession::of(real)?;
+    let mut session = ClientSession::of(real_env)?;
     let env = session.env().clone();
     let client = &mut session.client;
     let done = async {
@@ -245,12 +245,12 @@ async fn restore(
 ) -> Result<Option<Exit>, CliError> {
     // A preview of a repeated run changes nothing, not even the owner.
     let mut keys = None;
-    let mut new_job = None;
+    let mut new_recovery = None;
     if takeover == Takeover::Done || args.yes {
         new_system::save_new_kit(args, client)?;
         if takeover == Takeover::Done && RecoveryJob::load(env).is_none() {
             // Its failure must not keep the user from seeing a new kit.
-            new_job = Some(job::begin(client, env.clock.now()).await);
+            new_recovery = Some(job::begin(client, env.clock.now()).await);
         }
         let new_keys = finish_takeover(client, args, output).await?;
         output.note(&taken_over(&new_keys));
@@ -258,13 +258,13 @@ async fn restore(
     }
 
     let reporter = Reporter::new(output, String::new());
-    let unfinished = new_job.transpose()?.or_else(|| RecoveryJob::load(env));
+    let unfinished = new_recovery.transpose()?.or_else(|| RecoveryJob::load(env));
     for job in &args.with_jobs {
         require_job(client, Some(job)).await?;
     }
     let mut plan = Box::pin(Plan::of(client, unfinished.as_ref(), &args.with_jobs)).await?;
     new_system::check(args, &plan.layers)?;
-    let shrunk = losses::warn(client, &plan.layers, &reporter).await?;
+    let larger_snapshots = losses::warn(client, &plan.layers, &reporter).await?;
     for caution in plan.notes.iter().chain(&plan.unreadable) {
         reporter.show_worded(caution.clone());
     }
@@ -288,16 +288,16 @@ async fn restore(
     };
 
     let options = restore_options(args);
-    let mut job = StoredJob::new(unfinished, &plan, env.clock.now());
+    let mut stored_recovery = StoredJob::new(unfinished, &plan, env.clock.now());
     let mut files = Box::pin(Files::prepare(env, client, &plan, &destination, options, (output, &reporter))).await?;
-    job.save(files.client(), &plan.layers).await;
-    Box::pin(files.supersede(job.used())).await?;
+    stored_recovery.save(files.client(), &plan.layers).await;
+    Box::pin(files.supersede(stored_recovery.used())).await?;
     // The paths of --first are restored now, so the main pass leaves them out.
     let mut excluded = files.first(&args.first).await?;
     let images = leave_out_images(&plan, args, target, &reporter);
     excluded.extend_from_slice(&images);
     let first_seconds = (!args.first.is_empty()).then(&seconds);
-    let (restored, exit) = Box::pin(files.all(&excluded, &mut job)).await?;
+    let (restored, exit) = Box::pin(files.all(&excluded, &mut stored_recovery)).await?;
     let exit = if images.is_empty() { exit } else { Exit::FileErrors };
 
     job::conclude(client, exit, output).await;
@@ -307,7 +307,7 @@ async fn restore(
     }
     new_system::install_keys(args, client, output)?;
 
-    let caveat = caveat(&shrunk, &plan);
+    let caveat = caveat(&larger_snapshots, &plan);
     let planned = plan.layers.iter().map(Layer::json).collect();
     output.result(Report::Restored { keys, first_seconds, seconds: seconds(), planned, restored }, || match exit {
         Exit::Success => format!("Restored its files to {}.{caveat}", destination.text()),
@@ -364,8 +364,12 @@ fn caveat(larger_snapshots: &[SnapshotId], plan: &Plan) -> String {
 /// for them. Images that `--exclude` already covers are not returned.
 fn leave_out_images(plan: &Plan, args: &Args, target: &Path, reporter: &Reporter) -> Vec<PathBuf> {
     let is_system = args.new_system || target.parent().is_none();
+    if !is_system {
+        return Vec::new();
+    }
+
     let mut images = Vec::new();
-    for (record, path) in plan.device_images().filter(|_| is_system) {
+    for (record, path) in plan.device_images() {
         if !args.exclude.iter().any(|pattern| path.starts_with(pattern.as_str())) {
             reporter.show_worded(cautions::device_image(record.id, &path));
             images.push(path);

@@ -20,7 +20,8 @@ const DATA_DIR: &str = "var/lib/nuthatch";
 /// Fails if a new system is asked for, and the snapshots hold only a part of one.
 pub fn check(args: &Args, layers: &[Layer]) -> Result<(), CliError> {
     let is_whole = layers.iter().flat_map(|layer| layer.region.roots()).any(|root| root.parent().is_none());
-    if !args.new_system || is_whole && cfg!(target_os = "linux") {
+    let can_boot = is_whole && cfg!(target_os = "linux");
+    if !args.new_system || can_boot {
         return Ok(());
     }
     Err(CliError::invalid("--new-system needs Linux and a backup of /, so nothing was restored").hint(
@@ -43,7 +44,10 @@ pub fn save_new_kit(args: &Args, client: &Client) -> Result<(), CliError> {
 
 /// Copies the keys into the destination, if a new system is asked for.
 pub fn install_keys(args: &Args, client: &Client, output: Output) -> Result<(), CliError> {
-    let Some(root) = args.to.as_deref().filter(|_| args.new_system) else { return Ok(()) };
+    if !args.new_system {
+        return Ok(());
+    }
+    let Some(root) = args.to.as_deref() else { return Ok(()) };
     let path = copy_keys(args, client, root)?;
     output.note(&format!(
         "The client's keys are now also in {}, so backups continue when that system boots. Do not back up from this \
@@ -60,8 +64,9 @@ fn copy_keys(args: &Args, client: &Client, root: &Path) -> Result<PathBuf, CliEr
     let install = || {
         fs::create_dir_all(&root)?;
         let directory = make_data_dir(&root)?;
-        let found = Profile::load(&DataDir::open(&directory)?).map_err(|failure| io::Error::other(failure.message))?;
-        if found.is_some_and(|profile| profile.client() != client.enrollment().client) {
+        let existing_profile =
+            Profile::load(&DataDir::open(&directory)?).map_err(|failure| io::Error::other(failure.message))?;
+        if existing_profile.is_some_and(|profile| profile.client() != client.enrollment().client) {
             return Err(io::Error::other("it holds the keys of another client"));
         }
         Ok(directory)
@@ -76,26 +81,26 @@ fn copy_keys(args: &Args, client: &Client, root: &Path) -> Result<PathBuf, CliEr
 
 /// Creates the private data directory, below parents that every service can pass through.
 fn make_data_dir(root: &Path) -> io::Result<PathBuf> {
-    let whole = root.join(DATA_DIR);
+    let data_dir = root.join(DATA_DIR);
     let mut path = root.to_path_buf();
     for name in Path::new(DATA_DIR) {
         path.push(name);
         match fs::symlink_metadata(&path) {
-            Ok(found) if found.is_dir() => {}
+            Ok(metadata) if metadata.is_dir() => {}
             // A symbolic link of the restored system may lead out of it.
             Ok(_) => return Err(io::Error::other(format!("{} is a link or a file", safe_path(&path)))),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 os::private_dir(&path)?;
                 #[cfg(unix)]
-                if path != whole {
+                if path != data_dir {
                     fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o755))?;
                 }
             }
             Err(error) => return Err(error),
         }
     }
-    os::make_dir_private(&whole)?;
-    Ok(whole)
+    os::make_dir_private(&data_dir)?;
+    Ok(data_dir)
 }
 
 /// Copies the files as they are stored, so that keys with a passphrase stay encrypted.

@@ -53,8 +53,8 @@ pub(super) async fn restore(
 
     let parts = Box::pin(find_parts(session, args, &snapshot)).await?;
     let no_parts = Parts::default();
-    let added = if adds_parts(session, args) { &parts } else { &no_parts };
-    for part in added.supplied() {
+    let added_parts = if adds_parts(session, args) { &parts } else { &no_parts };
+    for part in added_parts.supplied() {
         output.status(&other_jobs::supplied(part).text);
         other_series.retain(|other| other.commit.series != part.snapshot.commit.series);
     }
@@ -81,8 +81,8 @@ pub(super) async fn restore(
     };
 
     let deletion = if args.delete { Some(Deletion::plan(reader, &request, output).await?) } else { None };
-    let resume = resume_advice(id, args, added);
-    let requests = added.requests(request);
+    let resume = resume_advice(id, args, added_parts);
+    let requests = added_parts.requests(request);
     let done = run_job(session.env(), reader, args, requests, &resume, output).await;
     drop(locked_reader);
     // What --include has not found may be in another job.
@@ -98,7 +98,7 @@ pub(super) async fn restore(
         None => None,
     };
 
-    let layers = added.supplied().map(RestoredPart::of).collect();
+    let layers = added_parts.supplied().map(RestoredPart::of).collect();
     let report = Report { deletion: deletion.as_ref(), layers, ..Report::new(session, &snapshot, &outcome, seconds) };
     let has_failed = report.failure.is_some();
     output.result(report, || {
@@ -164,8 +164,8 @@ async fn run_job(
     let cancel = CancellationToken::new();
     let started = env.clock.monotonic();
     let shown = Shown { verb: if args.dry_run { "comparing" } else { "restoring" }, moved: "fetched", bytes_total };
-    let job = Box::pin(reader.restore_all(requests, progress.clone(), cancel.clone()));
-    let done = follow(output, env.clock.clone(), shown, &progress, &cancel, job).await?;
+    let restoring = Box::pin(reader.restore_all(requests, progress.clone(), cancel.clone()));
+    let done = follow(output, env.clock.clone(), shown, &progress, &cancel, restoring).await?;
     let resume = format!("The files restored so far are kept. To resume, {resume}.");
     let outcome = done.map_err(|error| match error.kind {
         Kind::Corrupt => unreadable(error),
@@ -175,11 +175,11 @@ async fn run_job(
 }
 
 /// The steps that resume a restore. They name the id, because `latest` may be another snapshot by then.
-fn resume_advice(id: SnapshotId, args: &Args, added: &Parts) -> String {
+fn resume_advice(id: SnapshotId, args: &Args, added_parts: &Parts) -> String {
     // Another --overwrite than the user's would replace or keep the wrong files.
     let options = if args.overwrite.is_some() { "the same options" } else { "--overwrite if-changed" };
     let mut advice = format!("restore {} again with {options}", id.short());
-    if added.supplied().next().is_some() {
+    if added_parts.supplied().next().is_some() {
         advice += ", and then repeat this command with --overwrite never for the files of the other jobs";
     }
     advice

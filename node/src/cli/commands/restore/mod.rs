@@ -150,6 +150,7 @@ pub async fn run(mut args: Args, output: Output) -> Result<Exit, CliError> {
     if args.delete && args.read.is_through_agent() {
         return Err(node_session::local::needs_keys());
     }
+    // Without --yes, --delete only previews the restore and the deletions.
     args.dry_run |= args.delete && !args.yes;
     if args.delete && !args.dry_run {
         super::self_test::allow_deletion(&args.read.data)?;
@@ -159,9 +160,9 @@ pub async fn run(mut args: Args, output: Output) -> Result<Exit, CliError> {
     args.exclude = patterns::expand(&args.exclude, &[&target, &start])?;
     let mut session = args.read.open(output).await?;
     session.cautions.next_step = NextStep::RepeatElsewhere;
-    let done = match args.source.path.as_deref().filter(|_| is_device) {
-        Some(image) => Box::pin(restore_device(&session, &args, image, &target, output)).await,
-        None => Box::pin(files::restore(&session, &args, &target, output)).await,
+    let done = match args.source.path.as_deref() {
+        Some(image) if is_device => Box::pin(restore_device(&session, &args, image, &target, output)).await,
+        _ => Box::pin(files::restore(&session, &args, &target, output)).await,
     };
     session.close(done).await
 }

@@ -44,7 +44,9 @@ pub(super) fn warn_of_other_jobs(session: &ReaderSession, args: &Args, parts: &P
         lacking.map(|part| other_jobs::lacking_with_command(parts, part, start, target, args.overwrite)).collect();
 
     let wants_whole = other_jobs::wants_whole_folders(&session.catalog, &args.source, &named_folders(args));
-    warnings.extend(parts.error.as_ref().filter(|_| wants_whole).map(other_jobs::unchecked));
+    if wants_whole && let Some(error) = &parts.error {
+        warnings.push(other_jobs::unchecked(error));
+    }
     // Patterns may have ruled the part out.
     let has_patterns = !args.include.is_empty() || !args.exclude.is_empty();
     let lacks_part = wants_whole && !has_patterns && !warnings.is_empty();

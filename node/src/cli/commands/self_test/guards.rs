@@ -20,8 +20,8 @@ pub(super) fn unfinished_files(repository: &mut Repository) -> CheckResult {
     let name = Name::new("entry")?;
     let directory = repository.env.files.directory(&from_host(&repository.source))?.create_dir(name)?;
     let mut file = directory.create_file(name)?;
-    let found = directory.stat(name)?;
-    if found.mode != UNFINISHED_FILE_MODE || directory.metadata()?.mode & !SETGID != UNFINISHED_DIRECTORY_MODE {
+    let metadata = directory.stat(name)?;
+    if metadata.mode != UNFINISHED_FILE_MODE || directory.metadata()?.mode & !SETGID != UNFINISHED_DIRECTORY_MODE {
         return Err(CheckError::Unsupported("the file system does not keep the marker of unfinished files".into()));
     }
     file.finish(
@@ -31,7 +31,7 @@ pub(super) fn unfinished_files(repository: &mut Repository) -> CheckResult {
             mode: 0o600,
             owner: None,
             group: None,
-            mtime: found.mtime,
+            mtime: metadata.mtime,
             xattrs: Vec::new(),
             flags: 0,
         },
@@ -44,8 +44,9 @@ pub(super) fn permissions(repository: &mut Repository) -> CheckResult {
     require_elevation()?;
     let path = &repository.target;
     let open = || repository.env.files.directory(&from_host(path));
-    let is_shared = || open().and_then(|it| Ok(it.metadata()?.is_shared(|| it.xattrs())));
-    let is_ours = || open()?.metadata().map(|it| it.uid == 0 || Some(it.uid) == repository.env.files.own_user());
+    let is_shared = || open().and_then(|entry| Ok(entry.metadata()?.is_shared(|| entry.xattrs())));
+    let is_ours =
+        || open()?.metadata().map(|entry| entry.uid == 0 || Some(entry.uid) == repository.env.files.own_user());
     node_host::private_dir(path)?;
     let was_private = !is_shared()? && is_ours()?;
     system::share(path).map_err(CheckError::setup)?;

@@ -198,18 +198,20 @@ async fn run_checks(parent: &Path, output: Output) -> io::Result<Vec<CheckInfo>>
 }
 
 fn run_check(env: &Env, root: &Path, (name, check): &Check) -> CheckInfo {
-    let (result, reason) = match Repository::new(env, &root.join(name)).and_then(|mut it| check(&mut it)) {
-        Ok(()) => (PASSED, String::new()),
-        Err(CheckError::Failed(reason)) => (FAILED, reason),
-        Err(CheckError::Unsupported(reason)) => (UNSUPPORTED, reason),
-    };
+    let (result, reason) =
+        match Repository::new(env, &root.join(name)).and_then(|mut repository| check(&mut repository)) {
+            Ok(()) => (PASSED, String::new()),
+            Err(CheckError::Failed(reason)) => (FAILED, reason),
+            Err(CheckError::Unsupported(reason)) => (UNSUPPORTED, reason),
+        };
     CheckInfo { name, result, reason }
 }
 
 /// Records a pass of the required checks, or revokes it after a failure. Returns a note for the user.
 fn record(data: &DataArgs, result: &str) -> Result<&'static str, CliError> {
     let path = data.path()?;
-    if result == PASSED || result == FAILED && path.exists() {
+    let may_revoke_pass = result == FAILED && path.exists();
+    if result == PASSED || may_revoke_pass {
         let disk = DataDir::open(&path).map_err(|error| CliError::file("record the result in", &path, &error))?;
         self_test::record(&disk, &host_name(), result == PASSED)?;
     }

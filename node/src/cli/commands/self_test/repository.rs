@@ -1,4 +1,4 @@
-//! A repository in memory, with random keys, on which a check runs the real backup and restore jobs. Its calls block.
+//! A repository in memory, with random keys, on which a check runs real backups and restores. Its calls block.
 
 use std::{
     collections::BTreeMap,

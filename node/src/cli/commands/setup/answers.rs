@@ -108,7 +108,8 @@ pub fn has_cluster(home: &Path) -> Result<bool, CliError> {
 /// most likely has none.
 async fn ask_address(args: &Args, state: &mut State) -> Result<(), CliError> {
     let known_address = state.address.clone();
-    let (question, default) = if state.own_sources.is_some() && !os::is_elevated() && args.machines.is_none() {
+    let is_probably_alone = state.own_sources.is_some() && !os::is_elevated() && args.machines.is_none();
+    let (question, default) = if is_probably_alone {
         (
             format!("If other machines will back up here, give this one's lasting address, such as {known_address}."),
             "none",
@@ -236,7 +237,8 @@ pub fn unchanged(args: &Args, state: State) -> Result<State, CliError> {
 
 /// The state of a new cluster's server. A person is asked for the address later, after the folders.
 async fn begin(args: &Args, home: &Path, earlier: Option<State>, output: Output) -> Result<State, CliError> {
-    let known_address = earlier.as_ref().filter(|it| !it.is_alone).map(|it| it.address.clone()).or_else(local_address);
+    let known_address =
+        earlier.as_ref().filter(|state| !state.is_alone).map(|state| state.address.clone()).or_else(local_address);
     let address = if args.is_guided(output) && args.address.is_none() {
         known_address.unwrap_or_else(|| LOOPBACK.into())
     } else {
@@ -271,12 +273,12 @@ pub fn port(args: &Args, configured: Option<u16>, old: Option<u16>) -> Result<u1
     }
 }
 
-/// The address from the flag, from the terminal, or else the `known` one.
-pub async fn address(args: &Args, known: Option<String>, output: Output) -> Result<String, CliError> {
+/// The address from the flag, from the terminal, or else `known_address`.
+pub async fn address(args: &Args, known_address: Option<String>, output: Output) -> Result<String, CliError> {
     let is_typed = args.address.is_none() && input::can_ask(output);
     until_valid(is_typed, async || {
-        let address = match args.address.as_ref().or(known.as_ref()) {
-            _ if is_typed => input::ask(ADDRESS_QUESTION, known.as_deref()).map_err(Rejected::Fatal)?,
+        let address = match args.address.as_ref().or(known_address.as_ref()) {
+            _ if is_typed => input::ask(ADDRESS_QUESTION, known_address.as_deref()).map_err(Rejected::Fatal)?,
             Some(address) => address.clone(),
             None => {
                 return Err(CliError::usage("this machine has no network address").hint("Add --address HOST.").into());

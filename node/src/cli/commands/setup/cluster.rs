@@ -50,7 +50,7 @@ use super::{
 };
 
 const TOKEN_LIFETIME: Duration = Duration::from_secs(7 * 24 * 3600);
-/// The time that a service may take to start, and the pause between two checks.
+/// The time that a service may take to start, and the delay between two checks.
 pub const START_TIMEOUT: Duration = Duration::from_secs(60);
 pub const START_PAUSE: Duration = Duration::from_millis(100);
 
@@ -135,8 +135,8 @@ pub async fn configure(
         // A household's page makes its tokens.
         if is_unfinished && !state.is_alone && !state.is_household {
             let uses = state.choices.machines;
-            let new = NewToken { domain: &name, uses, lasts: TOKEN_LIFETIME, tags: &[], name: "setup" };
-            let (token, expires_ms) = new.make(session).await?;
+            let new_token = NewToken { domain: &name, uses, lasts: TOKEN_LIFETIME, tags: &[], name: "setup" };
+            let (token, expires_ms) = new_token.make(session).await?;
             outcome.token = Some(FirstToken { text: token.to_text(), uses, expires_ms });
         }
         state.stage = Stage::Done;
@@ -155,7 +155,7 @@ pub async fn outcome(session: &OperatorSession, state: &State) -> Result<Outcome
         location: state.directory.as_ref().map_or_else(|| location(&storage), |path| path.display().to_string()),
         copies: storage.copies().into_iter().map(|copy| copy.storage.name).collect(),
         missing: Box::pin(missing::gather(session)).await?,
-        is_pruned: pruning.iter().any(|it| it.repository == storage.repository && it.schedule.is_some()),
+        is_pruned: pruning.iter().any(|status| status.repository == storage.repository && status.schedule.is_some()),
         token: None,
     })
 }
@@ -168,12 +168,12 @@ async fn read_regularly(session: &OperatorSession, storage: &Storage) -> Result<
 }
 
 /// The storage that this setup has added, or the only one if someone has finished that step by hand.
-pub fn own_storage(state: &State, mut all: Vec<Storage>) -> Result<Storage, CliError> {
-    match all.iter().position(|storage| storage.repository.to_string() == state.repository) {
-        Some(at) => Ok(all.swap_remove(at)),
+pub fn own_storage(state: &State, mut storages: Vec<Storage>) -> Result<Storage, CliError> {
+    match storages.iter().position(|storage| storage.repository.to_string() == state.repository) {
+        Some(index) => Ok(storages.swap_remove(index)),
         None if state.stage == Stage::Done => Err(CliError::invalid("the storage that setup added has been removed")
             .hint(format!("Manage storages with {}.", command!("nuthatch storage")))),
-        None if all.len() == 1 => Ok(all.swap_remove(0)),
+        None if storages.len() == 1 => Ok(storages.swap_remove(0)),
         None => Err(CliError::retry("the orchestrator does not show the storage yet")),
     }
 }
@@ -181,8 +181,8 @@ pub fn own_storage(state: &State, mut all: Vec<Storage>) -> Result<Storage, CliE
 /// Waits until a role has started, which `find` shows by returning something.
 async fn started<T>(state: &State, role: &str, find: impl Fn() -> Option<T>) -> Result<T, CliError> {
     let clock = SystemClock::new();
-    let give_up = clock.monotonic() + START_TIMEOUT;
-    while clock.monotonic() < give_up {
+    let deadline = clock.monotonic() + START_TIMEOUT;
+    while clock.monotonic() < deadline {
         if let Some(found) = find() {
             return Ok(found);
         }

@@ -121,7 +121,10 @@ async fn ask_passphrase(args: &Args, home: &Path, output: Output) -> Result<Pass
 
 /// Asks which of this machine's folders the page may show. Only systemd gives the page an account to grant them to.
 async fn ask_page_folders(state: &State) -> Result<Vec<PathBuf>, CliError> {
-    let Some(sources) = state.own_sources.as_ref().filter(|_| state.is_service) else { return Ok(Vec::new()) };
+    if !state.is_service {
+        return Ok(Vec::new());
+    }
+    let Some(sources) = &state.own_sources else { return Ok(Vec::new()) };
     let mut proposed = if sources.is_empty() { state.choices.sources.clone() } else { sources.clone() };
     if proposed.is_empty() {
         proposed.push(DEFAULT_PAGE_FOLDER.into());

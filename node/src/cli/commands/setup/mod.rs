@@ -282,7 +282,8 @@ async fn conclude(
 
     if state.is_household {
         let mut agent = None;
-        if state.own_sources.is_some() && (state.is_service || server.lifetime == Lifetime::Background) {
+        let server_keeps_running = state.is_service || server.lifetime == Lifetime::Background;
+        if state.own_sources.is_some() && server_keeps_running {
             match Box::pin(this_machine::start_agent(state.is_service)).await {
                 Ok(started) => agent = started,
                 Err(error) => {

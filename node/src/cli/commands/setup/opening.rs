@@ -31,7 +31,7 @@ use super::{
     systemd, web,
 };
 
-/// The time that the running server may take to stop, and the pause between two checks.
+/// The time that the running server may take to stop, and the delay between two checks.
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 const STOP_PAUSE: Duration = Duration::from_millis(100);
 /// The command line of a node has little more than two paths.
@@ -90,7 +90,9 @@ pub async fn finish(args: &Args, state: &mut State, home: &Path, output: Output)
     state.is_opening = false;
     state.save(home)?;
     output.note("Note: Printed recovery sheets and kits have the former address. Their keys stay valid.");
-    if let Some(port) = web::loopback_port(state, home).filter(|_| !state.is_on_loopback()) {
+    if let Some(port) = web::loopback_port(state, home)
+        && !state.is_on_loopback()
+    {
         let url = format!("https://{}", state.socket(port));
         output.note(&format!(
             "Note: The fleet page is still only on this machine. To open it, run {}.",
@@ -107,12 +109,12 @@ pub async fn finish(args: &Args, state: &mut State, home: &Path, output: Output)
 /// systemd does not wait until a service listens, which takes seconds on a small machine.
 async fn announce_once_started(args: &Args, state: &State) -> Result<(), CliError> {
     let clock = SystemClock::new();
-    let give_up = clock.monotonic() + cluster::START_TIMEOUT;
+    let deadline = clock.monotonic() + cluster::START_TIMEOUT;
     loop {
         let attempt = OperatorSession::with(&args.home, async |session| announce(session, state).await);
         let announced = Box::pin(attempt).await;
         let is_unanswered = announced.as_ref().is_err_and(|error| error.code == ErrorCode::Retry);
-        if !is_unanswered || !state.is_service || clock.monotonic() >= give_up {
+        if !is_unanswered || !state.is_service || clock.monotonic() >= deadline {
             return announced;
         }
         clock.sleep(cluster::START_PAUSE).await;
@@ -123,10 +125,10 @@ async fn announce(session: &OperatorSession, state: &State) -> Result<(), CliErr
     session.operator.reconnect(&[state.socket(state.port)]).await?;
     let Some(directory) = &state.directory else { return Ok(()) };
     let (mut storage, credential) = cluster::built_in(state, directory).await?;
-    let known = cluster::own_storage(state, storages(session).await?)?;
+    let registered = cluster::own_storage(state, storages(session).await?)?;
     // After a promotion, the primary is no longer on this server's disk.
-    if known.ca_certificates == storage.ca_certificates {
-        storage.name = known.name;
+    if registered.ca_certificates == storage.ca_certificates {
+        storage.name = registered.name;
         Box::pin(NewStorage { adopt: true, ..NewStorage::new(storage, credential) }.add(session)).await?;
     }
     Ok(())
@@ -196,7 +198,7 @@ async fn stop(server: Pid) -> Result<(), CliError> {
     };
     kill_process(server, Signal::TERM).map_err(|error| failed(format!("cannot be stopped: {error}")))?;
     let clock = SystemClock::new();
-    let give_up = clock.monotonic() + STOP_TIMEOUT;
+    let deadline = clock.monotonic() + STOP_TIMEOUT;
     // A process holds its locks and ports until its last thread has ended.
     let threads = format!("/proc/{id}/task");
     let is_alive = || {
@@ -204,7 +206,7 @@ async fn stop(server: Pid) -> Result<(), CliError> {
         count > 1 || config_of(Path::new(&format!("/proc/{id}"))).is_some()
     };
     while is_alive() {
-        if clock.monotonic() >= give_up {
+        if clock.monotonic() >= deadline {
             return Err(failed("has not stopped".into()));
         }
         clock.sleep(STOP_PAUSE).await;

@@ -84,7 +84,7 @@ impl Server {
     /// Says whether the server keeps running, and how to stop and start it. `agent` runs in the background too.
     pub fn describe(&self, state: &State, home: &Path, agent: Option<&Process>) -> String {
         let command = command!("nuthatch node run --config {}", state.config(home).display()).line();
-        let server = self.child.as_ref().filter(|_| self.lifetime == Lifetime::Background);
+        let server = if self.lifetime == Lifetime::Background { self.child.as_ref() } else { None };
         let ids: Vec<String> =
             server.into_iter().chain(agent).filter_map(Process::id).map(|id| id.to_string()).collect();
         if !ids.is_empty() {

@@ -99,27 +99,29 @@ fn holds_cluster(location: &str) -> CliError {
 /// Creates the storage's subdirectory on `disk`, and records it in `state`. If the disk holds a cluster and this
 /// machine has none (`is_new`), it first offers a rebuild. A directory that an earlier run has chosen cannot change.
 async fn claim(args: &Args, state: &mut State, disk: &Path, is_new: bool, output: Output) -> Result<Chosen, Rejected> {
-    let own = subdirectory(disk)?;
+    let directory = subdirectory(disk)?;
     if is_chosen(state) {
-        let is_same = state.directory == Some(own);
+        let is_same = state.directory == Some(directory);
         return if is_same { Ok(Chosen::Settled) } else { Err(Rejected::Fatal(other_storage())) };
     }
-    if let Some(found) = source::recognise(&absolute(disk)?).filter(|_| is_new) {
-        let shown = found.display().to_string();
+    if let Some(cluster_dir) = source::recognise(&absolute(disk)?)
+        && is_new
+    {
+        let shown = cluster_dir.display().to_string();
         if wants_rebuild(&shown, output)
-            && let Some(source) = Source::in_directory(&found).await?
+            && let Some(source) = Source::in_directory(&cluster_dir).await?
         {
             return Ok(Chosen::Cluster(Box::new(source)));
         }
-        if found.canonicalize().is_ok_and(|found| found == own) {
+        if cluster_dir.canonicalize().is_ok_and(|cluster_dir| cluster_dir == directory) {
             return Err(holds_cluster(&shown).into());
         }
     }
     plan_directory(args, state, &new_directory(disk)?, STORAGE_PORT)?;
     create_directory(state)?;
-    note_system_disk(&own, output);
-    if remote_fs::has_write_cache(&own).unwrap_or(false) {
-        output.note(&format!("Warning: {}", remote_fs::write_cache_warning(&own.to_string_lossy())));
+    note_system_disk(&directory, output);
+    if remote_fs::has_write_cache(&directory).unwrap_or(false) {
+        output.note(&format!("Warning: {}", remote_fs::write_cache_warning(&directory.to_string_lossy())));
     }
     Ok(Chosen::Settled)
 }
@@ -132,44 +134,45 @@ pub fn subdirectory(disk: &Path) -> Result<PathBuf, CliError> {
 
 /// Returns the storage's subdirectory on a disk, and fails if it already has files.
 pub fn new_directory(disk: &Path) -> Result<PathBuf, CliError> {
-    let own = subdirectory(disk)?;
-    if own.read_dir().is_ok_and(|mut entries| entries.next().is_some()) {
+    let directory = subdirectory(disk)?;
+    if directory.read_dir().is_ok_and(|mut entries| entries.next().is_some()) {
         return Err(CliError::invalid(format!(
             "{} holds files that this setup did not begin. Nothing was changed",
-            own.display()
+            directory.display()
         ))
         .hint("Choose another directory, or move that one aside."));
     }
-    Ok(own)
+    Ok(directory)
 }
 
 /// Records the directory and the port of the built-in storage, if they can be used. It writes nothing.
-pub fn plan_directory(args: &Args, state: &mut State, own: &Path, default_port: u16) -> Result<(), Rejected> {
-    if own.to_str().is_none() {
-        let error = format!("the name of {} is not UTF-8: choose another directory", own.display());
+pub fn plan_directory(args: &Args, state: &mut State, directory: &Path, default_port: u16) -> Result<(), Rejected> {
+    if directory.to_str().is_none() {
+        let error = format!("the name of {} is not UTF-8: choose another directory", directory.display());
         return Err(CliError::usage(error).into());
     }
     if state.is_service {
         systemd::check_no_storage().map_err(Rejected::Fatal)?;
-        node_session::systemd::check_mountable(own)?;
+        node_session::systemd::check_mountable(directory)?;
     }
     state.storage_port = free_port(args.storage_port.unwrap_or(default_port), "--storage-port", |at| {
         node_host::sockets::tcp_listener(at)?.local_addr()
     })
     .map_err(Rejected::Fatal)?;
-    state.directory = Some(own.into());
+    state.directory = Some(directory.into());
     state.bucket = None;
     Ok(())
 }
 
 /// Creates the planned directory. If that fails, `state` has none.
 pub fn create_directory(state: &mut State) -> Result<(), CliError> {
-    let Some(own) = state.directory.take() else { return Ok(()) };
-    let disk = own.parent().unwrap_or(&own);
-    let made =
-        std::fs::create_dir_all(disk).and_then(|()| node_host::private_dir(&own)).and_then(|()| own.canonicalize());
-    let made = made.map_err(|error| CliError::file("create", &own, &error))?;
-    state.directory = Some(made);
+    let Some(directory) = state.directory.take() else { return Ok(()) };
+    let disk = directory.parent().unwrap_or(&directory);
+    let created = std::fs::create_dir_all(disk)
+        .and_then(|()| node_host::private_dir(&directory))
+        .and_then(|()| directory.canonicalize());
+    let created = created.map_err(|error| CliError::file("create", &directory, &error))?;
+    state.directory = Some(created);
     Ok(())
 }
 
@@ -179,11 +182,11 @@ pub fn device(directory: &Path) -> Option<u64> {
 }
 
 /// Points out that the storage's directory is on the system disk. The directory need not exist yet.
-pub fn note_system_disk(own: &Path, output: Output) {
-    if device(own) != device(Path::new("/")) {
+pub fn note_system_disk(directory: &Path, output: Output) {
+    if device(directory) != device(Path::new("/")) {
         return;
     }
-    let disk = own.parent().unwrap_or(own);
+    let disk = directory.parent().unwrap_or(directory);
     let is_mount_point = ["/mnt", "/media", "/run/media"].iter().any(|parent| disk.starts_with(parent));
     let hint = if is_mount_point { " If you meant another disk, it is not mounted." } else { "" };
     output.note(&format!("Note: {} is on the system disk.{hint}", disk.display()));

@@ -55,7 +55,7 @@ pub async fn ask(cluster_sources: &[String]) -> Result<Option<Vec<String>>, CliE
     }
     let inherited = if cluster_sources.is_empty() { default_sources() } else { cluster_sources.to_vec() }.join(", ");
     // Only root can read the default sources.
-    let home = os::home_dir().filter(|_| cluster_sources.is_empty() && !os::is_elevated());
+    let home = if cluster_sources.is_empty() && !os::is_elevated() { os::home_dir() } else { None };
     let proposed = home.map_or_else(|| inherited.clone(), |home| home.display().to_string());
     until_valid(true, async || {
         let question =

@@ -123,13 +123,13 @@ pub async fn ask(
     let password = until_valid(file.is_none(), async || new_password(file).map_err(rejected)).await?;
     let root = || root.cloned().map_or_else(|| root_passphrase(setup, home), Ok);
     if role == Some("household") {
-        let new = NewService::household(directory, settings, password, root()?);
-        new.check()?;
-        new.check_for_admin()?;
-        return Ok(Some(new));
+        let new_service = NewService::household(directory, settings, password, root()?);
+        new_service.check()?;
+        new_service.check_for_admin()?;
+        return Ok(Some(new_service));
     }
     let password = Some(password);
-    let mut new = NewService {
+    let mut new_service = NewService {
         directory,
         settings,
         may_order: Some(may_order),
@@ -138,12 +138,12 @@ pub async fn ask(
         certificate: None,
         is_household: false,
     };
-    new.check()?;
+    new_service.check()?;
     if is_admin {
-        new.check_for_admin()?;
-        new.admin = Some(ask_unlock_passphrase(args, root()?, new.password.as_ref(), output).await?);
+        new_service.check_for_admin()?;
+        new_service.admin = Some(ask_unlock_passphrase(args, root()?, new_service.password.as_ref(), output).await?);
     }
-    Ok(Some(new))
+    Ok(Some(new_service))
 }
 
 fn directory(state: &State, home: &Path) -> PathBuf {
@@ -206,10 +206,10 @@ fn new_settings(state: &State, port: u16) -> Result<Settings, CliError> {
 }
 
 /// Sets the service up, if one is wanted. The cluster must be running.
-pub async fn configure(new: Option<NewService>, home: &Path) -> Result<Option<Prepared>, CliError> {
-    let Some(new) = new else { return Ok(None) };
+pub async fn configure(new_service: Option<NewService>, home: &Path) -> Result<Option<Prepared>, CliError> {
+    let Some(new_service) = new_service else { return Ok(None) };
     let session = OperatorSession::open(home).await?;
-    let prepared = Box::pin(new.prepare(&session)).await;
+    let prepared = Box::pin(new_service.prepare(&session)).await;
     session.close(prepared).await.map(Some)
 }
 

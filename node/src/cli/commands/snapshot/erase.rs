@@ -85,7 +85,8 @@ fn resolve(
 ) -> Result<Originals, CliError> {
     let is_purged_long_ago = |snapshot: &ReviewedSnapshot| {
         let forgotten = snapshot.disposition.and_then(|disposition| disposition.forgotten().copied());
-        forgotten.is_some_and(|it| it.purged.is_some() && it.at.plus_secs(limits::DROP_PURGED_SECS) < now)
+        forgotten
+            .is_some_and(|details| details.purged.is_some() && details.at.plus_secs(limits::DROP_PURGED_SECS) < now)
     };
     let mut originals = Originals { client: client.client, pairs: Vec::new(), unreplaced: Vec::new() };
     let mut may_have_dropped = false;
@@ -128,7 +129,8 @@ fn text(report: &Report, locations: &[String]) -> String {
     let remains = &report.remains;
     let quoted = |names: Vec<&String>| names.iter().map(|name| format!("{name:?}")).collect::<Vec<_>>().join(", ");
     let mut lines = Vec::new();
-    let erased: Vec<&String> = locations.iter().filter(|name| remains.iter().all(|it| it.location != **name)).collect();
+    let erased: Vec<&String> =
+        locations.iter().filter(|name| remains.iter().all(|remainder| remainder.location != **name)).collect();
     if !erased.is_empty() {
         lines.push(format!("The data is erased from {}.", quoted(erased)));
     }

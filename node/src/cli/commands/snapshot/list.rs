@@ -129,15 +129,15 @@ async fn list(session: &ReaderSession, args: &ReadArgs, latest: Option<u32>, out
     if let Some(latest) = latest {
         keep_newest(&mut listed, latest);
     }
-    let item = |it: &ListedSnapshot| Item {
-        info: SnapshotInfo::new(&it.record, it.contents.as_ref()),
-        decided: it.is_committed,
-        own: it.is_own,
-        held: it.record.is_held(),
-        state: it.data.name(),
-        lacks: it.data.missing_chunks(),
+    let item = |entry: &ListedSnapshot| Item {
+        info: SnapshotInfo::new(&entry.record, entry.contents.as_ref()),
+        decided: entry.is_committed,
+        own: entry.is_own,
+        held: entry.record.is_held(),
+        state: entry.data.name(),
+        lacks: entry.data.missing_chunks(),
     };
-    let machine = |it: Machine| OtherMachine { host: it.host, since_ms: it.since.0, seen_ms: it.seen.0 };
+    let machine = |entry: Machine| OtherMachine { host: entry.host, since_ms: entry.since.0, seen_ms: entry.seen.0 };
     let damaged =
         |(object, error): (&str, &CliError)| DamagedCommit { object: object.into(), reason: error.message.clone() };
     let report = Report {
@@ -156,10 +156,10 @@ async fn list(session: &ReaderSession, args: &ReadArgs, latest: Option<u32>, out
 /// are left out.
 fn keep_newest(listed: &mut Vec<ListedSnapshot>, count: u32) {
     let mut seen = BTreeMap::new();
-    listed.retain(|it| it.is_committed);
+    listed.retain(|snapshot| snapshot.is_committed);
     listed.reverse();
-    listed.retain(|it| {
-        let seen = seen.entry(it.record.commit.series).or_insert(0_u32);
+    listed.retain(|snapshot| {
+        let seen = seen.entry(snapshot.record.commit.series).or_insert(0_u32);
         *seen += 1;
         *seen <= count
     });
@@ -182,10 +182,10 @@ fn text(listed: &[ListedSnapshot], args: &ReadArgs) -> String {
     }
     let table = table(listed);
     // Only orchestrators check for missing data, and a finding gets a note of its own.
-    if args.is_from_storage() || listed.iter().any(|it| it.data.missing_chunks() > 0) {
+    if args.is_from_storage() || listed.iter().any(|snapshot| snapshot.data.missing_chunks() > 0) {
         return table;
     }
-    match listed.iter().filter(|it| it.data == DataState::Unchecked).count() as u64 {
+    match listed.iter().filter(|snapshot| snapshot.data == DataState::Unchecked).count() as u64 {
         0 => format!("{table}\nAll snapshots have been checked, and no data is known to be missing."),
         1 => format!("{table}\n1 snapshot has not yet been checked for missing data."),
         count => format!("{table}\n{} snapshots have not yet been checked for missing data.", human::count(count)),
@@ -244,7 +244,7 @@ fn own_text(listed: &[ListedSnapshot]) -> String {
 
 fn job_labels(listed: &[ListedSnapshot]) -> Vec<String> {
     let names = listed_job_names(listed);
-    listed.iter().map(|it| names.label(&it.record)).collect()
+    listed.iter().map(|snapshot| names.label(&snapshot.record)).collect()
 }
 
 /// The tags of a snapshot, except for the one that names its job.
@@ -294,7 +294,7 @@ fn note_damage(listed: &[ListedSnapshot], rescue: &control::damage::Rescue, outp
             exit = Exit::FileErrors;
         }
     }
-    let incomplete = listed.iter().filter(|it| it.data.missing_chunks() > 0).count();
+    let incomplete = listed.iter().filter(|snapshot| snapshot.data.missing_chunks() > 0).count();
     if incomplete > 0 {
         output.note(&format!(
             "{} cannot be restored completely, because some data is missing, damaged or archived. {rescue} Otherwise \

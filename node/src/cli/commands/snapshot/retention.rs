@@ -131,10 +131,11 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
     })
     .await?;
 
-    review.snapshots.items.retain(|it| !it.disposition.is_some_and(|disposition| disposition.is_purged()));
+    review.snapshots.items.retain(|snapshot| !snapshot.disposition.is_some_and(|disposition| disposition.is_purged()));
     let all = &review.snapshots.items;
-    let count =
-        |states: &[RetentionState]| all.iter().filter(|it| states.contains(&RetentionState::of(it))).count() as u64;
+    let count = |states: &[RetentionState]| {
+        all.iter().filter(|snapshot| states.contains(&RetentionState::of(snapshot))).count() as u64
+    };
     let kept = count(&[RetentionState::Keep]);
     let expiring = count(&[RetentionState::Expire, RetentionState::Expired]);
     let report = Report {
@@ -184,14 +185,14 @@ fn item(snapshot: &ReviewedSnapshot, names: &JobNames) -> Item {
         repository: record.repository.to_string(),
         state: RetentionState::of(snapshot).name(),
         reasons: snapshot.keep.clone().unwrap_or_default(),
-        grace_ends_ms: forgotten(snapshot).map(|it| it.grace_ends().0),
+        grace_ends_ms: forgotten(snapshot).map(|details| details.grace_ends().0),
     }
 }
 
 /// One table for each set of source paths in each storage, because the rules apply to each by itself.
 fn tables(review: &SnapshotReview, names: &JobNames) -> String {
     let by_series = group_by_series(review);
-    let records = || review.snapshots.items.iter().map(|it| &it.record);
+    let records = || review.snapshots.items.iter().map(|snapshot| &snapshot.record);
     let has_jobs = has_named_job(records());
     let mut text = String::new();
     for (number, snapshots) in (1..).zip(&by_series) {

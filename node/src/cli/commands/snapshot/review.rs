@@ -41,7 +41,7 @@ pub async fn client_status(
         return Ok(clients::among(&all, name)?.clone());
     }
     let local = local_client(data).await;
-    let only = all.first().filter(|_| all.len() == 1 && local.is_none());
+    let only = if all.len() == 1 && local.is_none() { all.first() } else { None };
     let found = all.iter().find(|client| Some(client.enrollment.client) == local).or(only);
     found.cloned().ok_or_else(|| {
         CliError::usage("this machine is not a client of the cluster, so it is not clear whose snapshots are meant")

@@ -187,7 +187,8 @@ impl Driver<'_> {
                     self.output.status(&format!("failed: {error}"));
                     item.state = State::Failed(error);
                     failures_in_a_row += 1;
-                    if failures_in_a_row == FAILURES_IN_A_ROW_MAX && index + 1 < count && !self.args.keep_going {
+                    let has_more = index + 1 < count;
+                    if failures_in_a_row == FAILURES_IN_A_ROW_MAX && has_more && !self.args.keep_going {
                         let message = format!("the import stopped after {failures_in_a_row} failures in a row");
                         stop = Some(CliError::invalid(message).hint("Use --keep-going to try the others."));
                     }

@@ -96,7 +96,8 @@ pub fn select(mut listed: Vec<OldSnapshot>, args: &HistoryArgs) -> Result<Vec<Ol
         return Err(CliError::not_found(format!("the repository has no snapshots of the host {}", safe(unknown)))
             .hint(format!("Its hosts are: {host_list}.")));
     }
-    if hosts.len() > 1 && args.hosts.is_empty() && args.snapshots.is_empty() && !args.all_hosts && !args.dry_run {
+    let has_chosen = !args.hosts.is_empty() || !args.snapshots.is_empty() || args.all_hosts;
+    if hosts.len() > 1 && !has_chosen && !args.dry_run {
         return Err(CliError::usage(format!("the repository has snapshots of several hosts: {host_list}")).hint(
             "An imported snapshot belongs to the client that imports it. Choose this machine's with --host, or use \
              --all-hosts.",
@@ -111,11 +112,11 @@ pub fn select(mut listed: Vec<OldSnapshot>, args: &HistoryArgs) -> Result<Vec<Ol
 
 /// Returns the id of the one snapshot that has this name, or else this prefix of an id.
 fn find(listed: &[OldSnapshot], name: &str) -> Result<String, CliError> {
-    let mut found: Vec<_> = listed.iter().filter(|snapshot| snapshot.name == name).collect();
-    if found.is_empty() && name.len() >= PREFIX_LEN_MIN {
-        found.extend(listed.iter().filter(|snapshot| snapshot.id.starts_with(name)));
+    let mut matching: Vec<_> = listed.iter().filter(|snapshot| snapshot.name == name).collect();
+    if matching.is_empty() && name.len() >= PREFIX_LEN_MIN {
+        matching.extend(listed.iter().filter(|snapshot| snapshot.id.starts_with(name)));
     }
-    match found[..] {
+    match matching[..] {
         [snapshot] => Ok(snapshot.id.clone()),
         [] => Err(CliError::not_found(format!("there is no snapshot {} to import", safe(name)))
             .hint("Use --dry-run without --snapshot to list them.")),
@@ -141,7 +142,7 @@ pub fn compare(program: &str, selected: Vec<OldSnapshot>, mut earlier: EarlierIm
     selected.into_iter().map(item).collect()
 }
 
-/// The time until which an import must pause to leave `BACKUPS_RESERVED` of the daily limit to backups, or `None` if it
+/// The time until which an import must wait to leave `BACKUPS_RESERVED` of the daily limit to backups, or `None` if it
 /// can go on. `committed` has the commit times of the client's snapshots.
 pub fn blocked_until(mut committed: Vec<UnixMillis>, now: UnixMillis) -> Option<UnixMillis> {
     committed.sort_unstable();

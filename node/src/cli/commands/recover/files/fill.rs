@@ -10,39 +10,39 @@ use super::{Done, Files, Job, RestoredSnapshot};
 use crate::cli::commands::recover::{cautions, job::StoredJob};
 
 impl Files<'_> {
-    /// Restores what a job has lost to damaged directories, except for the paths in `restored_first`.
+    /// Restores what a step has lost to damaged directories, except for the paths in `restored_first`.
     pub(super) async fn fill(
         &mut self,
         damaged: &Job,
         restored_first: &[PathBuf],
-        stored_job: &mut StoredJob,
+        stored_recovery: &mut StoredJob,
     ) -> Result<Vec<RestoredSnapshot>, CliError> {
         let fillers = match Box::pin(self.plan.fillers(self.client, &damaged.layer)).await {
             Ok(fillers) => fillers,
-            // The job has already reported the damage.
+            // The step has already reported the damage.
             Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => Vec::new(),
             Err(error) => return Err(CliError::from(error).hint("Run the same command again to continue.")),
         };
         if fillers.is_empty() {
             return Ok(Vec::new());
         }
-        stored_job.save(self.client, &fillers).await;
+        stored_recovery.save(self.client, &fillers).await;
         self.resume.has_older_files = true;
         self.resume.save(self.env).await;
 
         let mut restored = Vec::new();
         for layer in fillers {
-            // Each drive of the layer has a job of its own.
+            // Each drive of the layer has a step of its own.
             let routes = self.destination.routes(&layer.region);
             let Some(route) = routes.into_iter().find(|route| *route == damaged.route) else { continue };
-            let job = Job { layer, route };
-            let mut request = self.request(&job, Vec::new(), restored_first);
+            let step = Job { layer, route };
+            let mut request = self.request(&step, Vec::new(), restored_first);
             request.options.overwrite = self.filling;
             let Done { outcome, seconds, .. } = self.restore(request).await?;
             if !outcome.is_empty() {
-                self.reporter.show_worded(cautions::filled(&damaged.layer.record, &job.layer));
+                self.reporter.show_worded(cautions::filled(&damaged.layer.record, &step.layer));
             }
-            restored.push(self.summarize(&job, &outcome, seconds));
+            restored.push(self.summarize(&step, &outcome, seconds));
         }
         Ok(restored)
     }

@@ -44,13 +44,13 @@ pub struct RestoredSnapshot {
     outcome: RestoreStats,
 }
 
-/// One restore job.
+/// One step of the restore: a layer, on one of its routes.
 struct Job {
     layer: Layer,
     route: Route,
 }
 
-/// The result of a job.
+/// The result of a step.
 struct Done {
     outcome: RestoreOutcome,
     seconds: f64,
@@ -118,11 +118,11 @@ impl<'a> Files<'a> {
     /// Chooses the overwrite policies of this run, and records that it may write to the destination. If an earlier run
     /// has begun there, the policies continue from that run's start time.
     async fn begin_or_continue(&mut self) -> Result<(), CliError> {
-        let asked = self.options.overwrite;
+        let requested = self.options.overwrite;
         let now = self.env.clock.now();
         // The clock of a rescue system may go back with a reboot. Release 0.4.0 recorded no time.
         let began = self.resume.began.map(|began| began.min(now)).or(self.resume.was_free.then_some(now));
-        if asked == Overwrite::Refuse && !self.resume.was_free {
+        if requested == Overwrite::Refuse && !self.resume.was_free {
             self.refuse_collisions().await?;
             self.resume.was_free = true;
         }
@@ -130,9 +130,10 @@ impl<'a> Files<'a> {
         if let Some(began) = began {
             let keeping = if self.resume.was_free { Overwrite::Refuse } else { Overwrite::Never };
             self.filling = keeping.continued(began);
-            self.options.overwrite = if asked == Overwrite::Never { self.filling } else { asked.continued(began) };
-            self.keeps_only_edits = matches!(asked, Overwrite::Refuse | Overwrite::IfChanged);
-        } else if asked == Overwrite::Refuse {
+            self.options.overwrite =
+                if requested == Overwrite::Never { self.filling } else { requested.continued(began) };
+            self.keeps_only_edits = matches!(requested, Overwrite::Refuse | Overwrite::IfChanged);
+        } else if requested == Overwrite::Refuse {
             self.options.overwrite = Overwrite::Never;
         }
         self.resume.began.get_or_insert(now);
@@ -146,43 +147,43 @@ impl<'a> Files<'a> {
         self.client
     }
 
-    /// Adds a job, unless its drive cannot be opened. That gives a warning, and leaves the recovery incomplete.
-    async fn add_job(&mut self, job: Job) {
-        if let Some(drive) = job.route.start.clone() {
-            let warning = cautions::missing_drive(&job.layer.record, &drive);
+    /// Adds a step, unless its drive cannot be opened. That gives a warning, and leaves the recovery incomplete.
+    async fn add_job(&mut self, step: Job) {
+        if let Some(drive) = step.route.start.clone() {
+            let warning = cautions::missing_drive(&step.layer.record, &drive);
             let files = self.env.files.clone();
             if run_blocking(&*self.env.blocking, move || files.directory(&drive).is_err()).await {
                 self.has_missing_drive = true;
                 return self.reporter.show_worded(warning);
             }
         }
-        self.jobs.push(Arc::new(job));
+        self.jobs.push(Arc::new(step));
     }
 
-    /// The request that restores a job's `paths`, or its whole region if there are none. `paths` are relative to the
+    /// The request that restores a step's `paths`, or its whole region if there are none. `paths` are relative to the
     /// route's start, whereas `except` has absolute paths of the snapshot.
-    fn request(&self, job: &Job, paths: Vec<PathBuf>, except: &[PathBuf]) -> RestoreRequest {
+    fn request(&self, step: &Job, paths: Vec<PathBuf>, except: &[PathBuf]) -> RestoreRequest {
         let selection = Selection {
             paths,
-            except: except.iter().filter_map(|path| job.route.below_start(path)).collect(),
-            region: Some(job.layer.region.clone()),
+            except: except.iter().filter_map(|path| step.route.below_start(path)).collect(),
+            region: Some(step.layer.region.clone()),
             ..self.options.selection.clone()
         };
         RestoreRequest {
-            snapshot: job.layer.record.clone(),
-            path: job.route.start.clone(),
-            target: job.route.target.clone(),
+            snapshot: step.layer.record.clone(),
+            path: step.route.start.clone(),
+            target: step.route.target.clone(),
             options: RestoreOptions { selection, ..self.options.clone() },
             limits: JobLimits::default(),
         }
     }
 
     async fn refuse_collisions(&mut self) -> Result<(), CliError> {
-        for job in &self.jobs {
-            if !target::is_occupied(self.env, &job.route.target).await {
+        for step in &self.jobs {
+            if !target::is_occupied(self.env, &step.route.target).await {
                 continue;
             }
-            let request = self.request(job, Vec::new(), &[]);
+            let request = self.request(step, Vec::new(), &[]);
             target::refuse_collisions(self.env, self.client, request, self.output).await.map_err(|error| {
                 error.hint(
                     "This machine has taken over the client, but this run has restored nothing. Run this again with another \
@@ -194,12 +195,12 @@ impl<'a> Files<'a> {
         Ok(())
     }
 
-    /// Makes all jobs restore owners by numeric id if one of them restores the account list, which a dry run
+    /// Makes all steps restore owners by numeric id if one of them restores the account list, which a dry run
     /// determines.
     async fn agree_on_owners(&mut self) -> Result<(), CliError> {
         let accounts = Path::new(repo::ACCOUNTS);
-        let Some(job) = self.jobs.iter().find(|job| job.layer.region.contains(accounts)) else { return Ok(()) };
-        let mut request = self.request(job, job.route.below_start(accounts).into_iter().collect(), &[]);
+        let Some(step) = self.jobs.iter().find(|step| step.layer.region.contains(accounts)) else { return Ok(()) };
+        let mut request = self.request(step, step.route.below_start(accounts).into_iter().collect(), &[]);
         request.options.dry_run = Some(Listing::new(|_, _| {}));
         let dry_run = self.client.restore(request, Arc::default(), CancellationToken::new());
         match Box::pin(dry_run).await {
@@ -229,8 +230,8 @@ impl<'a> Files<'a> {
             }
             let mut is_found = false;
             let mut problems = 0;
-            for job in self.jobs.clone() {
-                if let Some(outcome) = self.restore_paths(&job, &path_and_journals, &restored_first).await? {
+            for step in self.jobs.clone() {
+                if let Some(outcome) = self.restore_paths(&step, &path_and_journals, &restored_first).await? {
                     is_found |= !outcome.is_empty() || outcome.directories > 0;
                     problems += outcome.problems.count;
                 }
@@ -254,25 +255,25 @@ impl<'a> Files<'a> {
 
     /// A path, and the journals that the last state has beside it. A database is not ready without them.
     async fn with_journals(&mut self, path: &Path) -> Result<Vec<PathBuf>, CliError> {
-        let mut unit = vec![path.to_path_buf()];
+        let mut path_and_journals = vec![path.to_path_buf()];
         for journal in repo::journals(path) {
-            let job = self.jobs.iter().find(|job| job.layer.region.contains(&journal)).cloned();
-            if let Some(job) = job
-                && self.has(&job, &journal).await?
+            let step = self.jobs.iter().find(|step| step.layer.region.contains(&journal)).cloned();
+            if let Some(step) = step
+                && self.has(&step, &journal).await?
             {
-                unit.push(journal);
+                path_and_journals.push(journal);
             }
         }
-        Ok(unit)
+        Ok(path_and_journals)
     }
 
-    /// Whether a job's snapshot has a path. If damage hides the answer, a path that overlaps the job's region counts.
-    async fn has(&mut self, job: &Job, path: &Path) -> Result<bool, CliError> {
-        match self.client.ls(&job.layer.record, path.into(), false, &mut |_, _| false).await {
+    /// Whether a step's snapshot has a path. If damage hides the answer, a path that overlaps the step's region counts.
+    async fn has(&mut self, step: &Job, path: &Path) -> Result<bool, CliError> {
+        match self.client.ls(&step.layer.record, path.into(), false, &mut |_, _| false).await {
             Ok(()) => Ok(true),
             Err(error) if error.kind == Kind::NotFound => Ok(false),
             // The restore reports the damage.
-            Err(error) if error.kind == Kind::Corrupt => Ok(job.layer.region.overlaps(path)),
+            Err(error) if error.kind == Kind::Corrupt => Ok(step.layer.region.overlaps(path)),
             Err(error) => Err(error.into()),
         }
     }
@@ -284,17 +285,17 @@ impl<'a> Files<'a> {
         run_blocking(&*self.env.blocking, move || files.stat(&restored).is_ok()).await
     }
 
-    /// Restores a job's part of some paths. Returns `None` if its snapshot has none of them.
+    /// Restores a step's part of some paths. Returns `None` if its snapshot has none of them.
     async fn restore_paths(
         &mut self,
-        job: &Job,
+        step: &Job,
         paths: &[PathBuf],
         restored_first: &[PathBuf],
     ) -> Result<Option<RestoreOutcome>, CliError> {
         let mut selected = Vec::new();
         for path in paths {
-            if let Some(below) = job.route.below_start(path)
-                && self.has(job, path).await?
+            if let Some(below) = step.route.below_start(path)
+                && self.has(step, path).await?
             {
                 selected.push(below);
             }
@@ -302,7 +303,7 @@ impl<'a> Files<'a> {
         if selected.is_empty() {
             return Ok(None);
         }
-        let done = self.restore(self.request(job, selected, restored_first)).await?;
+        let done = self.restore(self.request(step, selected, restored_first)).await?;
         // The remaining restore skips this path, so only this one can warn of its files.
         let torn_files = done.outcome.torn_files.clone();
         let older = done.outcome.older.clone();
@@ -314,7 +315,7 @@ impl<'a> Files<'a> {
     pub async fn all(
         &mut self,
         restored_first: &[PathBuf],
-        stored_job: &mut StoredJob,
+        stored_recovery: &mut StoredJob,
     ) -> Result<(Vec<RestoredSnapshot>, Exit), CliError> {
         let mut restored = Vec::new();
         let mut is_complete = !self.has_missing_drive && self.plan.unreadable.is_empty();
@@ -322,14 +323,14 @@ impl<'a> Files<'a> {
         let mut total = RestoreOutcome::default();
         // A pattern needs to match in one snapshot only.
         let mut common_warnings: Option<BTreeSet<String>> = None;
-        for job in self.jobs.clone() {
+        for step in self.jobs.clone() {
             let Done { outcome, seconds, warnings } =
-                self.restore(self.request(&job, Vec::new(), restored_first)).await?;
-            restored.push(self.summarize(&job, &outcome, seconds));
+                self.restore(self.request(&step, Vec::new(), restored_first)).await?;
+            restored.push(self.summarize(&step, &outcome, seconds));
             is_complete &= outcome.problems.count == 0;
             common_warnings.get_or_insert_with(|| warnings.clone()).retain(|warning| warnings.contains(warning));
             if outcome.has_damage {
-                damaged.push(job);
+                damaged.push(step);
             }
             total.merge(outcome);
         }
@@ -337,8 +338,8 @@ impl<'a> Files<'a> {
             return Err(CliError::not_found("nothing was restored: --exclude rules out every file")
                 .hint("This machine has taken over the client. Run this again with other patterns."));
         }
-        for job in damaged {
-            restored.extend(Box::pin(self.fill(&job, restored_first, stored_job)).await?);
+        for step in damaged {
+            restored.extend(Box::pin(self.fill(&step, restored_first, stored_recovery)).await?);
         }
 
         for warning in common_warnings.unwrap_or_default() {
@@ -355,9 +356,9 @@ impl<'a> Files<'a> {
         Ok((restored, if is_complete { Exit::Success } else { Exit::FileErrors }))
     }
 
-    /// Prints the result of a job, and returns it for scripts.
-    fn summarize(&self, job: &Job, outcome: &RestoreOutcome, seconds: f64) -> RestoredSnapshot {
-        let record = &job.layer.record;
+    /// Prints the result of a step, and returns it for scripts.
+    fn summarize(&self, step: &Job, outcome: &RestoreOutcome, seconds: f64) -> RestoredSnapshot {
+        let record = &step.layer.record;
         self.output.note(&format!(
             "Snapshot {} from {}: {}",
             record.id.short(),
@@ -370,7 +371,7 @@ impl<'a> Files<'a> {
         RestoredSnapshot { snapshot: record.id.to_string(), outcome: summary::json(outcome, seconds) }
     }
 
-    /// Runs one restore with progress. Damage and an unusable drive become file errors, so that the other jobs still
+    /// Runs one restore with progress. Damage and an unusable drive become file errors, so that the other steps still
     /// run.
     async fn restore(&mut self, request: RestoreRequest) -> Result<Done, CliError> {
         let clock = &self.env.clock;
@@ -380,8 +381,8 @@ impl<'a> Files<'a> {
         let shown = Shown { verb: "restoring", moved: "fetched", bytes_total: None };
         let drive = request.path.clone();
         let target = request.target.clone();
-        let job = Box::pin(self.client.restore(request, progress.clone(), cancel.clone()));
-        let done = follow(self.output, clock.clone(), shown, &progress, &cancel, job).await?;
+        let restoring = Box::pin(self.client.restore(request, progress.clone(), cancel.clone()));
+        let done = follow(self.output, clock.clone(), shown, &progress, &cancel, restoring).await?;
         let outcome = match (done, drive) {
             // A drive that is read-only must not keep the others from being restored.
             (Err(error), Some(drive)) if error.kind == Kind::Invalid => {
@@ -389,7 +390,7 @@ impl<'a> Files<'a> {
                 outcome.problems.add(&drive, error.full_message());
                 outcome
             }
-            // A snapshot whose first directories are damaged must not stop the other jobs either.
+            // A snapshot whose first directories are damaged must not stop the other steps either.
             (Err(error), _) if matches!(error.kind, Kind::Corrupt | Kind::NotFound) => {
                 let mut outcome = RestoreOutcome { has_damage: true, ..RestoreOutcome::default() };
                 outcome.problems.add(&target, error.full_message());

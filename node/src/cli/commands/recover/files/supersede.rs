@@ -22,27 +22,27 @@ impl Files<'_> {
         }
         let plan = self.plan;
         let mut is_settled = used.iter().all(|id| plan.can_read(id));
-        for job in self.jobs.clone() {
-            for older in plan.older_than(&job.layer).filter(|record| used.contains(&record.id)) {
-                is_settled &= Box::pin(self.supersede_one(older, &job)).await?;
+        for step in self.jobs.clone() {
+            for older in plan.older_than(&step.layer).filter(|record| used.contains(&record.id)) {
+                is_settled &= Box::pin(self.supersede_one(older, &step)).await?;
             }
         }
         self.has_older_files = !is_settled;
         Ok(())
     }
 
-    /// Returns whether nothing of the older snapshot is left in the paths of the job.
-    async fn supersede_one(&mut self, older: &SnapshotRecord, job: &Job) -> Result<bool, CliError> {
-        let (entries, is_compared) = self.differences(older, job).await?;
+    /// Returns whether nothing of the older snapshot is left in the paths of the step.
+    async fn supersede_one(&mut self, older: &SnapshotRecord, step: &Job) -> Result<bool, CliError> {
+        let (entries, is_compared) = self.differences(older, step).await?;
         let files = self.env.files.clone();
-        let target = job.route.target.clone();
+        let target = step.route.target.clone();
         let continued = self.filling;
         let withdraw = move || repo::withdraw(&*files, &target, continued, entries);
         let Withdrawal { outdated, removed, problems } = run_blocking(&*self.env.blocking, withdraw).await;
 
         let mut outcome = RestoreOutcome::default();
         if !outdated.is_empty() {
-            let mut request = self.request(job, Vec::new(), &[]);
+            let mut request = self.request(step, Vec::new(), &[]);
             request.options.selection.region = Some(Arc::new(Region::of(outdated)));
             request.options.overwrite = Overwrite::Always;
             outcome = self.restore(request).await?.outcome;
@@ -61,19 +61,19 @@ impl Files<'_> {
         Ok(is_compared && outcome.problems.count + problems.count == 0)
     }
 
-    /// The entries of the older snapshot that the job's layer has superseded, and whether all could be compared.
-    async fn differences(&mut self, older: &SnapshotRecord, job: &Job) -> Result<(Vec<Superseded>, bool), CliError> {
+    /// The entries of the older snapshot that the step's layer has superseded, and whether all could be compared.
+    async fn differences(&mut self, older: &SnapshotRecord, step: &Job) -> Result<(Vec<Superseded>, bool), CliError> {
         let destination = self.destination;
         let mut entries = Vec::new();
         let mut visit = |change: &Change<'_>| {
-            if job.layer.region.contains(change.path)
-                && let Ok(restored) = destination.of(change.path).strip_prefix(&job.route.target)
+            if step.layer.region.contains(change.path)
+                && let Ok(restored) = destination.of(change.path).strip_prefix(&step.route.target)
             {
                 entries.extend(Superseded::of(change, restored));
             }
             true
         };
-        match self.client.diff(older, &job.layer.record, "/".into(), &mut visit).await {
+        match self.client.diff(older, &step.layer.record, "/".into(), &mut visit).await {
             Ok(_) => Ok((entries, true)),
             // One of them is still damaged, or they are in different storages.
             Err(error) if matches!(error.kind, Kind::Corrupt | Kind::NotFound | Kind::Invalid) => Ok((entries, false)),

@@ -41,20 +41,20 @@ impl Plan {
             is_in_layer && !rule.starts_with('!') && !self.is_in_other_layer(layer, left_out, Path::new(rule))
         });
 
-        let mut found = Vec::new();
+        let mut less_excluding = Vec::new();
         for (record, older) in from_layer {
             let shares_paths = repo::sources(older).any(|source| layer.region.overlaps(&source));
             if !shares_paths || self.choice.leaves_out(record).is_some() {
                 continue;
             }
 
-            let known: BTreeSet<(&str, &str)> = exclusions(&older.manifest.excludes).collect();
+            let older_rules: BTreeSet<(&str, &str)> = exclusions(&older.manifest.excludes).collect();
             let mut rules = Vec::new();
             for (directory, rule) in std::mem::take(&mut pending) {
                 let is_in_sources = plain_path(directory, rule).is_none_or(|path| {
                     repo::sources(older).any(|source| path.starts_with(&source) || source.starts_with(path))
                 });
-                if is_in_sources && !known.contains(&(directory, rule)) {
+                if is_in_sources && !older_rules.contains(&(directory, rule)) {
                     rules.push(rule);
                 } else {
                     pending.push((directory, rule));
@@ -62,10 +62,10 @@ impl Plan {
             }
             let has_supplied = self.current.contains(&record.id) && !is_same_job(record, &layer.record);
             if !rules.is_empty() && !has_supplied {
-                found.push((record, rules));
+                less_excluding.push((record, rules));
             }
         }
-        found
+        less_excluding
     }
 
     /// Whether another snapshot supplies a path, or has it for a job that is left out and has its own note.

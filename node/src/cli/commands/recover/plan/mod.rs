@@ -96,29 +96,33 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// Reads as much of the client's snapshots as it takes to assign each path to one. An unfinished `job` limits them
-    /// to those with which it began. `requested` are the jobs to restore although they would be left out.
-    pub async fn of(client: &mut Client, job: Option<&RecoveryJob>, requested: &[JobName]) -> Result<Self, CliError> {
+    /// Reads as much of the client's snapshots as it takes to assign each path to one. An `unfinished` recovery limits
+    /// them to those with which it began. `requested` are the jobs to restore although they would be left out.
+    pub async fn of(
+        client: &mut Client,
+        unfinished: Option<&RecoveryJob>,
+        requested: &[JobName],
+    ) -> Result<Self, CliError> {
         let mut plan = Self::default();
-        let mut all = complete_snapshots(client).await?;
-        if let Some(job) = job {
-            plan.limit_to(job, &mut all)?;
+        let mut newest_first = complete_snapshots(client).await?;
+        if let Some(unfinished) = unfinished {
+            plan.limit_to(unfinished, &mut newest_first)?;
         }
-        plan.candidates = all.iter().map(|record| record.id).collect();
-        let shown = read_all(client, &all).await;
+        plan.candidates = newest_first.iter().map(|record| record.id).collect();
+        let manifests = read_all(client, &newest_first).await;
         // That has also fetched the policy.
         plan.choice = JobChoice::new(client.policy().as_ref(), requested);
-        let (records, snapshots) = plan.keep_readable(&all, shown)?;
+        let (records, snapshots) = plan.keep_readable(&newest_first, manifests)?;
         plan.current = current_snapshots(&snapshots, client.policy().as_ref());
 
-        let layers = Box::pin(plan.assign(client, &records, &snapshots, &all[0])).await?;
+        let layers = Box::pin(plan.assign(client, &records, &snapshots, &newest_first[0])).await?;
         if layers.is_empty() {
             let reason = plan.unreadable.first().map_or("", |warning| warning.text.as_str());
             return Err(CliError::not_found(format!("no snapshot can be read, so nothing was restored. {reason}")));
         }
         let mut plan = Self { layers, records, snapshots, ..plan };
 
-        let left_out = Box::pin(plan.leave_out_jobs(client, &all[0])).await?;
+        let left_out = Box::pin(plan.leave_out_jobs(client, &newest_first[0])).await?;
         plan.note_unused(&left_out);
         plan.note_exclusions(&left_out);
         Ok(plan)
@@ -194,12 +198,12 @@ impl Plan {
         })
     }
 
-    /// Drops the snapshots that were made after a job began.
-    fn limit_to(&mut self, job: &RecoveryJob, all: &mut Vec<SnapshotRecord>) -> Result<(), CliError> {
-        let candidates: BTreeSet<&SnapshotId> = job.candidates.iter().collect();
-        let count = all.len();
-        all.retain(|record| candidates.contains(&record.id));
-        if all.is_empty() {
+    /// Drops the snapshots that were made after a recovery began.
+    fn limit_to(&mut self, recovery: &RecoveryJob, records: &mut Vec<SnapshotRecord>) -> Result<(), CliError> {
+        let candidates: BTreeSet<&SnapshotId> = recovery.candidates.iter().collect();
+        let count = records.len();
+        records.retain(|record| candidates.contains(&record.id));
+        if records.is_empty() {
             return Err(CliError::not_found(
                 "the snapshots of the unfinished recovery were forgotten, so nothing was restored",
             )
@@ -211,10 +215,10 @@ impl Plan {
                 snapshot_list = command!("nuthatch snapshot list --forgotten")
             )));
         }
-        if all.len() < count {
-            self.notes.push(cautions::later_unused(job, count - all.len()));
+        if records.len() < count {
+            self.notes.push(cautions::later_unused(recovery, count - records.len()));
         }
-        let gone = job.used.iter().filter(|id| all.iter().all(|record| record.id != **id));
+        let gone = recovery.used.iter().filter(|id| records.iter().all(|record| record.id != **id));
         self.unreadable.extend(gone.map(|id| cautions::forgotten(*id)));
         Ok(())
     }
@@ -223,16 +227,18 @@ impl Plan {
     /// warning only if it is the newest of its series, and an outage fails the plan.
     fn keep_readable(
         &mut self,
-        all: &[SnapshotRecord],
-        shown: Vec<Result<Snapshot, RepoError>>,
+        newest_first: &[SnapshotRecord],
+        manifests: Vec<Result<Snapshot, RepoError>>,
     ) -> Result<(Vec<SnapshotRecord>, Vec<Snapshot>), CliError> {
         let mut readable = Vec::new();
         let mut seen_series = BTreeSet::new();
-        for (record, snapshot) in all.iter().zip(shown) {
+        for (record, snapshot) in newest_first.iter().zip(manifests) {
             let is_newest = seen_series.insert(record.commit.series);
             match snapshot {
                 Ok(snapshot) => readable.push((record.clone(), snapshot)),
-                Err(error) if is_newest || is_outage(record, &all[0], &error) => self.skip(record, &all[0], error)?,
+                Err(error) if is_newest || is_outage(record, &newest_first[0], &error) => {
+                    self.skip(record, &newest_first[0], error)?
+                }
                 Err(_) => {}
             }
         }
@@ -276,7 +282,7 @@ impl Plan {
             let shown = if restored.is_empty() { sources } else { restored };
             let paths = listed(shown.roots());
             let is_wanted_stream = is_newest_of_job && is_stream(snapshot) && self.choice.leaves_out(record).is_none();
-            if let Some(job) = job.as_ref().filter(|_| is_wanted_stream) {
+            if is_wanted_stream && let Some(job) = &job {
                 self.notes.push(cautions::same_stream(record, job, &paths));
                 self.jobs_left_out.insert(job.to_string());
             } else if is_newest_of_job || noted_count < LISTED_MAX {
@@ -341,10 +347,10 @@ async fn view_of(client: &mut Client, record: &SnapshotRecord) -> Result<View, R
 }
 
 fn with_records(layers: Vec<repo::Layer>, records: &[SnapshotRecord], snapshots: &[Snapshot]) -> Vec<Layer> {
-    let with_record = |it: repo::Layer| Layer {
-        record: records[it.index].clone(),
-        region: Arc::new(it.region),
-        job: job_of(&snapshots[it.index]),
+    let with_record = |layer: repo::Layer| Layer {
+        record: records[layer.index].clone(),
+        region: Arc::new(layer.region),
+        job: job_of(&snapshots[layer.index]),
     };
     layers.into_iter().map(with_record).collect()
 }

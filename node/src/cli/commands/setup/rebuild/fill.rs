@@ -19,7 +19,7 @@ use protocol::{
 
 /// The objects in transit. Each is held in memory.
 const OBJECTS_AT_ONCE: usize = 4;
-/// The attempts at a request without a clear answer, and the pause between them.
+/// The attempts at a request without a clear answer, and the delay between them.
 const ATTEMPTS_MAX: u32 = 4;
 const PAUSE: Duration = Duration::from_secs(2);
 const PROGRESS_EVERY: Duration = Duration::from_secs(10);

@@ -73,8 +73,8 @@ pub fn is_wanted(args: &Args, earlier: Option<&State>) -> Result<bool, CliError>
     Ok(is_unfinished || root_key.is_some() || from.is_some())
 }
 
-/// Rebuilds the cluster. `found` is the location that the questions for a new cluster have come across.
-pub async fn run(args: &Args, home: &Path, found: Option<Source>, output: Output) -> Result<Exit, CliError> {
+/// Rebuilds the cluster. `found_source` is the location that the questions for a new cluster have come across.
+pub async fn run(args: &Args, home: &Path, found_source: Option<Source>, output: Output) -> Result<Exit, CliError> {
     // There is no plan if an earlier run has rebuilt the cluster, and only the last steps remain.
     let (mut state, plan) = match earlier_rebuild(home)? {
         Some(state) if state.stage > Stage::Begun => {
@@ -86,7 +86,7 @@ pub async fn run(args: &Args, home: &Path, found: Option<Source>, output: Output
         }
         earlier => {
             let confirmed_source = earlier.as_ref().and_then(|state| Some(state.rebuild.as_ref()?.source.clone()));
-            let (plan, state) = Box::pin(make_plan(args, home, found, earlier, output)).await?;
+            let (plan, state) = Box::pin(make_plan(args, home, found_source, earlier, output)).await?;
             let is_confirmed = args.rebuild.yes || confirmed_source.as_ref() == Some(&plan.source.address);
             rebuild::findings(&plan.remains, output);
             note_shared_disks(&plan, &state, output);
@@ -195,20 +195,24 @@ async fn check_same_cluster(args: &Args, home: &Path, output: Output) -> Result<
 async fn make_plan(
     args: &Args,
     home: &Path,
-    found: Option<Source>,
+    found_source: Option<Source>,
     earlier: Option<State>,
     output: Output,
 ) -> Result<(Plan, State), CliError> {
     let scratch = tempfile::tempdir().map_err(|error| CliError::file("write to", &std::env::temp_dir(), &error))?;
     let real = operator_env(if home.is_dir() { home } else { scratch.path() }).await?;
-    let planned = Box::pin(Plan::make(args, (real.env(), home), found, earlier, output)).await;
+    let planned = Box::pin(Plan::make(args, (real.env(), home), found_source, earlier, output)).await;
     real.close().await;
     planned
 }
 
 /// Points out a new primary that shares its disk with the system or the copy, while the choice can still be changed.
 fn note_shared_disks(plan: &Plan, state: &State, output: Output) {
-    let Some(primary) = state.directory.as_deref().filter(|_| plan.objects.is_some()) else { return };
+    let has_new_primary = plan.objects.is_some();
+    if !has_new_primary {
+        return;
+    }
+    let Some(primary) = state.directory.as_deref() else { return };
     storage::note_system_disk(primary, output);
     let copy_device = plan.source.directory.as_deref().and_then(storage::device);
     if copy_device.is_some() && copy_device == storage::device(primary) {

@@ -57,11 +57,11 @@ impl Plan {
     pub async fn make(
         args: &Args,
         (env, home): (&Env, &Path),
-        found: Option<Source>,
+        found_source: Option<Source>,
         earlier: Option<State>,
         output: Output,
     ) -> Result<(Self, State), CliError> {
-        let source = match found {
+        let source = match found_source {
             Some(source) => source,
             None => Box::pin(open_source(args, earlier.as_ref(), output)).await?,
         };
@@ -77,8 +77,12 @@ impl Plan {
                 plan.source.address
             )));
         }
+        let is_adopted = match &earlier {
+            Some(earlier) => answers::is_adopted(&earlier.data_dir)?,
+            None => false,
+        };
         // Once the orchestrator is adopted, the cluster that answers, and the newer primary, are the new ones.
-        if !earlier.as_ref().map_or(Ok(false), |earlier| answers::is_adopted(&earlier.data_dir))? {
+        if !is_adopted {
             plan.check_lost(env).await?;
             rebuild::refuse_stale(&plan.remains, "--from")?;
         }
@@ -184,8 +188,8 @@ impl Plan {
                 given = Some(input::ask(question, None).map_err(Rejected::Fatal)?);
             }
             let disk = location::expand_home(given.clone().unwrap_or_default().into());
-            if let Some(found) = recognise(&disk).filter(|found| found.ends_with(SUBDIRECTORY)) {
-                let error = format!("{} holds a cluster already. Nothing was changed", found.display());
+            if let Some(cluster_dir) = recognise(&disk).filter(|cluster_dir| cluster_dir.ends_with(SUBDIRECTORY)) {
+                let error = format!("{} holds a cluster already. Nothing was changed", cluster_dir.display());
                 let hint = "If that is the old storage, it is newer than any copy: give it with --dir, and leave --from \
                     out. Otherwise choose an empty disk.";
                 return Err(CliError::invalid(error).hint(hint).into());
@@ -398,7 +402,7 @@ fn split(address: &str) -> Option<(&str, u16)> {
 
 /// Whether `HOST:PORT` leads to an interface of this machine. Binding sends nothing.
 fn is_this_machine(address: &str) -> bool {
-    address.to_socket_addrs().is_ok_and(|mut found| found.any(|socket| UdpSocket::bind((socket.ip(), 0)).is_ok()))
+    address.to_socket_addrs().is_ok_and(|mut sockets| sockets.any(|socket| UdpSocket::bind((socket.ip(), 0)).is_ok()))
 }
 
 #[cfg(test)]

@@ -65,9 +65,9 @@ pub async fn run(
         }
     });
     let is_by_policy = request.sources.is_empty();
-    let job = Box::pin(client.dry_run(request, listener, progress.clone(), cancel.clone()));
+    let dry_run = Box::pin(client.dry_run(request, listener, progress.clone(), cancel.clone()));
     // The listing shows the progress.
-    let done = super::follow_backup(None, clock, &progress, &cancel, job).await?;
+    let done = super::follow_backup(None, clock, &progress, &cancel, dry_run).await?;
     let (outcome, run, failures) = done.map_err(stopped("dry run", "Nothing was written."))?;
     let failure = format!("a run would count as failed: {}", failures.join("; "));
     let report = DryRunReport {

@@ -247,7 +247,7 @@ impl FailedRun {
 /// Runs `snapshot create` without options, which makes the policy's backup.
 pub async fn by_policy(data: DataArgs, output: Output) -> Result<Exit, CliError> {
     let command = <Args as clap::Args>::augment_args(clap::Command::new("create"));
-    let defaults = command.try_get_matches_from(["create"]).and_then(|found| Args::from_arg_matches(&found));
+    let defaults = command.try_get_matches_from(["create"]).and_then(|matches| Args::from_arg_matches(&matches));
     let defaults = defaults.map_err(|error| CliError::usage(error.to_string()))?;
     Box::pin(run(Args { data, ..defaults }, output)).await
 }
@@ -328,7 +328,8 @@ pub async fn run(args: Args, output: Output) -> Result<Exit, CliError> {
         (stored, run)
     });
     if let Ok((stored, run)) = &done {
-        if run.files == 0 && stored.shortfall.kept_files == 0 {
+        let has_no_content = run.files == 0 && stored.shortfall.kept_files == 0;
+        if has_no_content {
             output.note(
                 "Warning: The snapshot has no file content. Check that the sources are mounted and not excluded.",
             );
@@ -389,17 +390,17 @@ fn exit_code(run: &Run, is_by_policy: bool) -> Exit {
     }
 }
 
-/// Runs a job that Ctrl-C cancels, and shows its progress if there is an output for that.
+/// Runs a backup that Ctrl-C cancels, and shows its progress if there is an output for that.
 async fn follow_backup<F: Future>(
     output: Option<Output>,
     clock: Arc<dyn Clock>,
     progress: &Progress,
     cancel: &CancellationToken,
-    job: F,
+    backup: F,
 ) -> Result<F::Output, CliError> {
     let shown = Shown { verb: "backing up", moved: "uploaded", bytes_total: None };
     // The output for scripts shows no progress.
-    follow(output.unwrap_or(Output::new(true)), clock, shown, progress, cancel, job).await
+    follow(output.unwrap_or(Output::new(true)), clock, shown, progress, cancel, backup).await
 }
 
 /// The policy layer that the --set options form for this run.

@@ -1,4 +1,4 @@
-//! The options that select the files or the stream to back up, and their conversion for the backup job.
+//! The options that select the files or the stream to back up, and their conversion for the backup.
 
 use std::{
     collections::BTreeSet,
@@ -123,18 +123,18 @@ pub fn sources(args: SourceArgs, clock: &dyn Clock, output: Output) -> Result<So
 }
 
 fn file_sources(args: SourceArgs, output: Output) -> Result<Sources, CliError> {
-    let found = find_sources(&args)?;
-    check_content(&found, args.allow_empty, output)?;
+    let sources = find_sources(&args)?;
+    check_content(&sources, args.allow_empty, output)?;
 
-    let paths: Vec<StoredPathBuf> = found.iter().map(|source| source.path.clone()).collect();
+    let paths: Vec<StoredPathBuf> = sources.iter().map(|source| source.path.clone()).collect();
     let mut roots: Vec<&StoredPath> = paths.iter().map(StoredPathBuf::as_path).collect();
     // The sources of a backup by policy are not known yet.
     if roots.is_empty() {
         roots.push(StoredPath::new("/"));
     }
     let rules = Rules {
-        devices: found.iter().filter(|source| source.is_device).map(|source| source.path.clone()).collect(),
-        aliases: found.into_iter().filter_map(|source| Some((source.path, source.link?))).collect(),
+        devices: sources.iter().filter(|source| source.is_device).map(|source| source.path.clone()).collect(),
+        aliases: sources.into_iter().filter_map(|source| Some((source.path, source.link?))).collect(),
         reports_excluded_sources: !paths.is_empty(),
         ..rules(args.rules, &roots)?
     };
@@ -221,17 +221,17 @@ impl Source {
             link = Some(from_host(&std::mem::replace(&mut path, target)));
         }
         let shown = safe_path(&path);
-        let is_device = reads_devices && path.metadata().is_ok_and(|found| is_block_device(&found));
+        let is_device = reads_devices && path.metadata().is_ok_and(|metadata| is_block_device(&metadata));
         let no_content = match std::fs::symlink_metadata(&path) {
             _ if is_device => None,
-            Ok(found) if is_block_device(&found) => Some(format!(
+            Ok(metadata) if is_block_device(&metadata) => Some(format!(
                 "{shown} is a block device, and a backup does not read it. To back up its content, add --read-special"
             )),
-            Ok(found) if found.is_symlink() => Some(format!(
+            Ok(metadata) if metadata.is_symlink() => Some(format!(
                 "{shown} is a symbolic link, and a backup does not follow it. To back up its target, add a \
                  slash: {shown}{MAIN_SEPARATOR}"
             )),
-            Ok(found) if !found.is_file() && !found.is_dir() => Some(format!(
+            Ok(metadata) if !metadata.is_file() && !metadata.is_dir() => Some(format!(
                 "{shown} is a pipe, a socket or a device, and a backup does not read it. To back up its content: \
                  {}",
                 command!("nuthatch snapshot create --stdin < {}", Word::path(&path)).as_written().line()
@@ -285,10 +285,8 @@ fn naming_stalls<T>(paths: &[PathBuf], lookup: impl Fn(&Path) -> Result<T, CliEr
             let mut reported_index = None;
             while ended.recv_timeout(STALL_AFTER) == Err(RecvTimeoutError::Timeout) {
                 let current_index = current.load(Ordering::Relaxed);
-                if let Some(path) = paths
-                    .get(current_index)
-                    .filter(|_| current_index == previous_index && reported_index != Some(current_index))
-                {
+                let is_new_stall = current_index == previous_index && reported_index != Some(current_index);
+                if is_new_stall && let Some(path) = paths.get(current_index) {
                     say(&format!("{} does not respond, and the backup is waiting for it.", safe_path(path)));
                     reported_index = Some(current_index);
                 }

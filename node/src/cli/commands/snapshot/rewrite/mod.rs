@@ -182,7 +182,11 @@ fn require_sound(plan: &RewritePlan) -> Result<(), CliError> {
         targets::require_known(plan)?;
     }
     let Some((original, replacement)) = plan.mismatch() else { return Ok(()) };
-    let client = plan.affected.iter().find(|it| it.record.id == original).map(|it| it.record.client.short());
+    let client = plan
+        .affected
+        .iter()
+        .find(|affected| affected.record.id == original)
+        .map(|affected| affected.record.client.short());
     let client = client.unwrap_or_default();
     let original = original.short();
     let replacement = replacement.short();

@@ -80,7 +80,9 @@ pub struct Outcome {
 
 /// Whether a snapshot is too damaged to tell which of the paths it has.
 pub fn has_unreadable(plan: &RewritePlan) -> bool {
-    plan.affected.iter().any(|it| it.state == RewriteState::Refused(Refusal::Damaged) && it.files == 0)
+    plan.affected
+        .iter()
+        .any(|affected| affected.state == RewriteState::Refused(Refusal::Damaged) && affected.files == 0)
 }
 
 impl Outcome {
@@ -102,9 +104,12 @@ impl Outcome {
         let plan = &self.plan;
         let dispensable = plan.in_state(&RewriteState::Dispensable);
         let pairs = plan.unpurged_pairs();
-        let newest =
-            pairs.iter().map(|(original, _)| *original).chain(dispensable.iter().copied()).max_by_key(|it| it.at);
-        let newest = newest.or(plan.unlisted_originals.iter().max_by_key(|it| it.at))?;
+        let newest = pairs
+            .iter()
+            .map(|(original, _)| *original)
+            .chain(dispensable.iter().copied())
+            .max_by_key(|record| record.at);
+        let newest = newest.or(plan.unlisted_originals.iter().max_by_key(|record| record.at))?;
         let client = newest.client;
 
         // One command erases in one storage, and a kit also reads the identity from which its machine has separated.
@@ -124,7 +129,10 @@ impl Outcome {
         let is_preview = matches!(self.stage, Stage::Preview { .. });
         // An erasure would report success although other snapshots still have the files.
         let can_erase = !is_preview && self.is_complete();
-        let erase = self.originals().filter(|_| can_erase).map(|originals| originals.erase_command().as_written());
+        let erase = match self.originals() {
+            Some(originals) if can_erase => Some(originals.erase_command().as_written()),
+            _ => None,
+        };
         let acceptance = self.forgotten.as_ref().and_then(|forgotten| forgotten.acceptance.clone());
         let acceptance = acceptance.map(|command| command.as_written().line());
         let commands = match (&self.forgotten, &erase) {
@@ -391,7 +399,7 @@ fn unlisted_items(plan: &RewritePlan) -> Vec<UnlistedItem> {
 
 fn item(affected: &Affected) -> Item {
     let Affected { record, files, bytes, state } = affected;
-    let replacement = if let RewriteState::Replaced(it) = state { Some(it.id.to_string()) } else { None };
+    let replacement = if let RewriteState::Replaced(record) = state { Some(record.id.to_string()) } else { None };
     Item {
         id: record.id.to_string(),
         taken_ms: record.taken_at().0,
