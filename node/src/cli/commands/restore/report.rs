@@ -20,12 +20,12 @@ use serde::Serialize;
 
 #[derive(Serialize, JsonSchema)]
 pub(super) struct Report<'a> {
-    snapshot: String,
-    complete: bool,
-    larger_snapshots: Vec<String>,
+    pub(super) snapshot: String,
+    pub(super) complete: bool,
+    pub(super) larger_snapshots: Vec<String>,
     pub(super) layers: Vec<RestoredPart>,
     #[serde(flatten)]
-    stats: RestoreStats,
+    pub(super) stats: RestoreStats,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) deletion: Option<&'a DeletionReport>,
     #[serde(flatten)]
