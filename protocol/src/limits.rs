@@ -123,7 +123,7 @@ pub const KNOWN_CHUNKS_MAX: usize = 224 << 10;
 pub const INDEX_BLOCKS_OPEN_MAX: usize = 256;
 /// Objects read ahead or written at the same time, at most. That fills 10 Gbit/s at 75 ms.
 pub const TRANSFERS_MAX: usize = 32;
-/// The transfers with which a job starts, and which it keeps on a slow link.
+/// The transfers with which a run starts, and which it keeps on a slow link.
 pub const TRANSFERS_INITIAL: usize = 4;
 /// Lifetime of an upload ticket, in seconds: the clock skew that S3 allows for a signed request.
 pub const PUT_TICKET_SECS: u64 = 15 * 60;
@@ -135,7 +135,7 @@ pub const OBJECT_PATH_BYTES_MAX: usize = 1024;
 pub const SUSPECT_SEGMENTS_MAX: usize = 1024;
 /// Suspect commits kept per client. At the limit, anything before the first may be lost.
 pub const SUSPECTS_PRIVATE_MAX: usize = 1024;
-/// Longest pause without any byte from or to a storage, in seconds: some write
+/// Longest time without any byte from or to a storage, in seconds: some write
 /// to slow disks before they answer.
 pub const STORE_STALL_SECS_MAX: u64 = 60;
 /// Slowest useful transfer to or from a storage, in bytes a second: below it the
@@ -494,7 +494,7 @@ pub const REPORT_MESSAGE_ROWS_MAX: usize = 500;
 pub const JOB_CLIENTS_PER_STORAGE_MAX: usize = 12;
 /// The same for all storages together. Two storages that hang still leave room for the others.
 pub const JOB_CLIENTS_MAX: usize = 32;
-/// Bytes of tree nodes and ids that such a job reads of one snapshot. A client that needs more is served alone.
+/// Bytes of tree nodes and ids that such a task reads of one snapshot. A client that needs more is served alone.
 pub const JOB_SHARE_BYTES_MAX: usize = 8 << 20;
 /// Bytes in the cache that attestation and retention share: the index heads of 40 million chunks, and some trees.
 pub const READ_CACHE_BYTES_MAX: usize = 64 << 20;

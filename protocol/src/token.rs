@@ -76,22 +76,27 @@ impl Token {
         TokenId(self.signer().public().0)
     }
 
-    /// Encrypts the domain's secrets for new clients. Decryption needs the token and the enrollment secret `release`.
-    pub fn encrypt_welcome(&self, release: &[u8; 32], domain: &DomainId, welcome: &Welcome) -> Vec<u8> {
-        siv::seal(&self.welcome_key(release), &domain.0, &Zeroizing::new(codec::encode(welcome)))
+    /// Encrypts the domain's secrets for new clients. Decryption needs the token and the enrollment secret.
+    pub fn encrypt_welcome(&self, enrollment_secret: &[u8; 32], domain: &DomainId, welcome: &Welcome) -> Vec<u8> {
+        siv::seal(&self.welcome_key(enrollment_secret), &domain.0, &Zeroizing::new(codec::encode(welcome)))
     }
 
     /// Decrypts a welcome.
-    pub fn open_welcome(&self, release: &[u8; 32], domain: &DomainId, welcome: &[u8]) -> Result<Welcome, DecodeError> {
+    pub fn open_welcome(
+        &self,
+        enrollment_secret: &[u8; 32],
+        domain: &DomainId,
+        welcome: &[u8],
+    ) -> Result<Welcome, DecodeError> {
         const WHAT: &str = "welcome";
-        let opened = Zeroizing::new(siv::open(WHAT, &self.welcome_key(release), &domain.0, welcome)?);
+        let opened = Zeroizing::new(siv::open(WHAT, &self.welcome_key(enrollment_secret), &domain.0, welcome)?);
         let welcome: Welcome = codec::decode(WHAT, &opened)?;
         welcome.more.understood(WHAT, &[]).map(|()| welcome)
     }
 
-    fn welcome_key(&self, release: &[u8; 32]) -> [u8; 32] {
+    fn welcome_key(&self, enrollment_secret: &[u8; 32]) -> [u8; 32] {
         let mut hasher = blake3::Hasher::new_derive_key("nuthatch v2 welcome key");
-        hasher.update(&self.secret).update(release);
+        hasher.update(&self.secret).update(enrollment_secret);
         *hasher.finalize().as_bytes()
     }
 

@@ -7,16 +7,16 @@ use crate::BoxFuture;
 /// A unit of work that may block its thread.
 pub type Job = Box<dyn FnOnce() + Send>;
 
-/// Runs jobs off the asynchronous threads. A simulated node runs them inline.
+/// Runs tasks off the asynchronous threads. A simulated node runs them inline.
 pub trait Blocking: Send + Sync {
-    /// Starts `job`; it runs to its end even if nobody waits for it.
-    fn start(&self, job: Job);
-    /// Starts an optional job that mostly waits for a file system. Many of these run at once, whatever the number of
-    /// cores, and they delay no other job. Nobody may wait for one to begin, because no thread may be available.
-    fn start_prefetch(&self, job: Job) {
-        self.start(job);
+    /// Starts `task`; it runs to its end even if nobody waits for it.
+    fn start(&self, task: Job);
+    /// Starts an optional task that mostly waits for a file system. Many of these run at once, whatever the number of
+    /// cores, and they delay no other task. Nobody may wait for one to begin, because no thread may be available.
+    fn start_prefetch(&self, task: Job) {
+        self.start(task);
     }
-    /// The number of jobs that can usefully run in parallel: the number of cores.
+    /// The number of tasks that can usefully run in parallel: the number of cores.
     fn parallelism(&self) -> usize;
 }
 
@@ -30,7 +30,7 @@ where
     downcast(run_untyped(blocking, Box::new(move || Box::new(work()))))
 }
 
-/// The result of a job. With one type for all jobs, their channel is compiled only once.
+/// The result of a task. With one type for all tasks, their channel is compiled only once.
 type Untyped = Box<dyn Any + Send>;
 
 fn downcast<T: 'static>(result: BoxFuture<'static, Untyped>) -> BoxFuture<'static, T> {

@@ -1,4 +1,4 @@
-//! Local copies of stored bytes: a bounded cache that outlives a job, and temporary files that do not.
+//! Local copies of stored bytes: a bounded cache that outlives a run, and temporary files that do not.
 
 use std::{io, sync::Arc};
 

@@ -58,7 +58,9 @@ impl Pattern {
         let (is_directory_only, mut body) = body.strip_suffix('/').map_or((false, body), |body| (true, body));
         check_nesting(body)?;
         if dialect == Dialect::Option {
-            body = body.strip_suffix('\\').filter(|_| is_directory_only).unwrap_or(body);
+            if is_directory_only {
+                body = body.strip_suffix('\\').unwrap_or(body);
+            }
             compile(body)?;
         }
         let mut glob = translate(body.strip_prefix('/').unwrap_or(body), dialect, ignores_case)?;
@@ -103,7 +105,10 @@ impl Pattern {
 
     /// Whether it spells out an absolute directory, without wildcards, and continues below it.
     pub fn starts_with(&self, directory: &Path) -> bool {
-        let Some(directory) = below_root(directory).to_str().filter(|_| self.is_rooted) else { return false };
+        if !self.is_rooted {
+            return false;
+        }
+        let Some(directory) = below_root(directory).to_str() else { return false };
         let mut prefix = String::new();
         for letter in directory.chars().chain(['/']) {
             push_literal(&mut prefix, letter, self.ignores_case);
@@ -117,9 +122,9 @@ impl Pattern {
         let mut components = Vec::new();
         for component in self.glob.glob().split('/') {
             // A component does not compile if the slash was inside braces or a class.
-            match compile_cased(component, self.ignores_case).ok().filter(|_| !component.contains("**")) {
-                Some(glob) => components.push(glob.compile_matcher()),
-                None => return Route { components, is_open: true },
+            match compile_cased(component, self.ignores_case) {
+                Ok(glob) if !component.contains("**") => components.push(glob.compile_matcher()),
+                _ => return Route { components, is_open: true },
             }
         }
         Route { components, is_open: false }
@@ -291,7 +296,10 @@ impl Class {
             }
             is_first = false;
             let text = rest.as_str();
-            if let Some(start) = range_start.take().filter(|_| letter == '-' && !text.starts_with(']')) {
+            let is_range_dash = letter == '-' && !text.starts_with(']');
+            if let Some(start) = range_start.take()
+                && is_range_dash
+            {
                 let end = rest.next().and_then(|end| unescape(end, &mut rest)).ok_or(UNCLOSED)?;
                 class.add(start, end);
             } else if letter == '['

@@ -29,7 +29,7 @@ named! {
         RestoreWaveBytes,
         /// Entries and chunks that a restore or a verification plans together.
         PlanItems,
-        /// Downloaded bytes that a job keeps in memory for later.
+        /// Downloaded bytes that a run keeps in memory for later.
         SpoolBytes,
         /// Tree nodes that a reader remembers in order to read ahead.
         RememberedNodes,

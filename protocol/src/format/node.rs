@@ -155,7 +155,7 @@ impl<'a> Finder<'a> {
         let list = if is_node { &self.needs.nodes } else { &self.needs.chunks };
         // `met` counts the distinct chunks of this list so far. A reference repeats one of them, or is the next.
         let met = &mut self.met[usize::from(is_node)];
-        let id = list.get(position).filter(|_| position <= *met);
+        let id = if position <= *met { list.get(position) } else { None };
         *met += usize::from(position == *met);
         let id = *id.ok_or_else(|| malformed("it refers to a chunk out of the listed order"))?;
         Ok(ChunkRef { id, key, len, under })

@@ -175,8 +175,10 @@ pub fn open_end(index: &IndexKeys, end: &[u8], pack_len: u64) -> Result<End, Dec
     }
     let tail_len = u64::from(table_len) + TRAILER_LEN as u64;
     let chunks_end = pack_len.checked_sub(tail_len).filter(|end| *end >= HEADER_LEN as u64);
-    let chunks_end = chunks_end.filter(|_| pack_len <= limits::OBJECT_BYTES_MAX as u64);
-    let chunks_end = chunks_end.ok_or_else(|| malformed("its table is not where the trailer says"))?;
+    let chunks_end = match chunks_end {
+        Some(offset) if pack_len <= limits::OBJECT_BYTES_MAX as u64 => offset,
+        _ => return Err(malformed("its table is not where the trailer says")),
+    };
     let Some(at) = end.len().checked_sub(tail_len as usize) else { return Ok(End::Longer(tail_len as u32)) };
     let tail = &end[at..];
     let key = keys::pack_table_key(index.get(what, number)?);

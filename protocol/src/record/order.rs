@@ -62,7 +62,10 @@ impl Order {
 
     /// The files to restore, if this is an order to restore.
     pub fn restore_source(&self) -> Option<RestoreSource> {
-        self.more.read("order", Self::SOURCE).ok().flatten().filter(|_| self.task == Task::Restore)
+        if self.task != Task::Restore {
+            return None;
+        }
+        self.more.read("order", Self::SOURCE).ok().flatten()
     }
 
     /// The same order, with the files to restore.

@@ -57,7 +57,10 @@ pub struct FleetReport {
 impl FleetReport {
     /// The call for the next page, if there is one.
     pub fn next_call(&self) -> Option<GetReport> {
-        let last = self.machines.items.last().filter(|_| self.machines.more)?;
+        if !self.machines.more {
+            return None;
+        }
+        let last = self.machines.items.last()?;
         Some(GetReport { period: self.period, after: Some(last.client) })
     }
 

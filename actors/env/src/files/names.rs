@@ -114,8 +114,8 @@ impl Names {
     }
 
     /// The name at an index, or `None` if that is out of range.
-    pub fn get(&self, place: usize) -> Option<&OsStr> {
-        self.starts.get(place).map(|start| OsStr::from_bytes(name_at(&self.bytes, *start)))
+    pub fn get(&self, index: usize) -> Option<&OsStr> {
+        self.starts.get(index).map(|start| OsStr::from_bytes(name_at(&self.bytes, *start)))
     }
 
     /// Iterates over the names.
