@@ -4,7 +4,7 @@ pub mod activity;
 pub mod additions;
 pub mod cause;
 pub mod check;
-pub mod job_result;
+pub mod run_result;
 pub mod jobs;
 pub mod json_lines;
 pub mod local_status;

@@ -17,7 +17,7 @@ use serde::Serialize;
 use crate::{
     error::{CliError, Exit},
     render::{
-        job_result::{FileError, finish, stopped},
+        run_result::{FileError, finish, stopped},
         json_lines::json_line,
     },
     terminal::{

@@ -8,7 +8,7 @@ use super::summary;
 use crate::{
     error::CliError,
     reader::ReaderSession,
-    render::job_result::note_never_saved,
+    render::run_result::note_never_saved,
     terminal::{
         input,
         output::Output,

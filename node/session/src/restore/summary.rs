@@ -13,7 +13,7 @@ use serde::Serialize;
 use crate::{
     command,
     error::Exit,
-    render::job_result::{self, FileError},
+    render::run_result::{self, FileError},
     terminal::output::Output,
 };
 
@@ -122,7 +122,7 @@ pub fn finish(outcome: &RestoreOutcome, output: Output) -> Exit {
     if has_unlisted_paths {
         output.status("With --json, a restore lists the paths that it could not restore completely.");
     }
-    job_result::finish(&outcome.other_problems(), "could not be restored completely", output);
+    run_result::finish(&outcome.other_problems(), "could not be restored completely", output);
     if outcome.problems.count == 0 { Exit::Success } else { Exit::FileErrors }
 }
 

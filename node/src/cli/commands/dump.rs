@@ -13,7 +13,7 @@ use node_session::{
     error::{CliError, Exit},
     options::paths,
     reader::{ReadArgs, ReaderSession},
-    render::{job_result, job_result::FileError},
+    render::{run_result, run_result::FileError},
     restore::other_jobs,
     selection::{self, NextStep},
     terminal::{json_help, output, output::Output, signals::StopSignals},
@@ -144,14 +144,14 @@ async fn dump(args: &Args, session: &ReaderSession, output: Output) -> Result<Ex
     if summary.withheld.count > 0 {
         session.cautions.show(&Caution::Withheld);
     }
-    job_result::note_never_saved(summary.never_saved.count, output);
+    run_result::note_never_saved(summary.never_saved.count, output);
     if summary.sockets > 0 {
         output.note(&format!(
             "Note: {} left out; archives cannot hold sockets.",
             human::counted(summary.sockets, "socket")
         ));
     }
-    let exit = job_result::finish(&summary.skipped, "left out", output);
+    let exit = run_result::finish(&summary.skipped, "left out", output);
     let lacks_part = Box::pin(warn_of_other_jobs(args, session, &record)).await?;
     Ok(if lacks_part { Exit::FileErrors } else { exit })
 }

@@ -13,7 +13,7 @@ use node_session::{
     command,
     error::{CliError, ErrorCode, Exit},
     reader::{ReadArgs, ReaderSession},
-    render::job_result::{JobFailure, stopped},
+    render::run_result::{JobFailure, stopped},
     selection::no_match_of,
     terminal::{
         json_help,

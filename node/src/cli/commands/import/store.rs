@@ -6,7 +6,7 @@ use actors_client::{BackupRequest, Client, Contention, RetryPolicy};
 use env::Clock;
 use node_session::{
     error::CliError,
-    render::job_result::stopped,
+    render::run_result::stopped,
     terminal::{
         output::Output,
         progress::{Shown, watch},

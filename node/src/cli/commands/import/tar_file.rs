@@ -16,7 +16,7 @@ use node_session::{
     command,
     error::{CliError, ErrorCode, Exit},
     options::{args::DataArgs, since::Since, value_parsers::label},
-    render::job_result::{FileError, finish},
+    render::run_result::{FileError, finish},
     session::absolute,
     terminal::{json_help, output::Output},
 };

@@ -12,7 +12,7 @@ use node_host::text::safe;
 use node_session::{
     error::{CliError, Exit},
     reader::ReaderSession,
-    render::job_result::stopped,
+    render::run_result::stopped,
     restore::{
         delete::Deletion,
         other_jobs::{self, RestoredPart},

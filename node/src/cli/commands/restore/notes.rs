@@ -4,7 +4,7 @@ use actors_client::{Reader, snapshots::Parts};
 use control::snapshots::JobNames;
 use node_host::human;
 use node_session::{
-    reader::ReaderSession, render::job_result::note_never_saved, restore::other_jobs, terminal::output::Output,
+    reader::ReaderSession, render::run_result::note_never_saved, restore::other_jobs, terminal::output::Output,
 };
 use protocol::{path::Path, replicated::SnapshotRecord};
 use repo::RestoreOutcome;

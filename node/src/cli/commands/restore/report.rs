@@ -5,7 +5,7 @@ use node_host::{human, text::safe_path};
 use node_session::{
     error::ErrorCode,
     reader::ReaderSession,
-    render::{job_result::JobFailure, json_lines::json_line},
+    render::{run_result::JobFailure, json_lines::json_line},
     restore::{
         delete::DeletionReport,
         other_jobs::RestoredPart,

@@ -16,7 +16,7 @@ use node_session::{
     error::{CliError, Exit},
     keys::custody,
     options::args::DataArgs,
-    render::job_result,
+    render::run_result,
     session::{ClientSession, OperatorSession, absolute, client_env},
     storage::location::expand_home,
     terminal::{
@@ -154,7 +154,7 @@ pub async fn back_up(output: Output) -> Result<Exit, CliError> {
     });
     let done = follow(output, clock, shown, &progress, &cancel, backup).await;
     let done = done.and_then(|done| {
-        done.map_err(job_result::stopped("first backup", format!("{} resumes it.", command!("nuthatch backup"))))
+        done.map_err(run_result::stopped("first backup", format!("{} resumes it.", command!("nuthatch backup"))))
     });
     let (stored, outcome) = session.close(done).await?;
 
@@ -163,7 +163,7 @@ pub async fn back_up(output: Output) -> Result<Exit, CliError> {
     }
     let files = human::counted(stored.stats.files, "file");
     output.status(&format!("\nBacked up {files} ({}).", human::bytes(stored.stats.bytes_source)));
-    job_result::finish(&stored.problems, "could not be backed up", output);
+    run_result::finish(&stored.problems, "could not be backed up", output);
     Ok(outcome.into())
 }
 

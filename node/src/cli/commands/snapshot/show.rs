@@ -5,7 +5,7 @@ use node_host::{human, text::safe_path};
 use node_session::{
     error::{CliError, Exit},
     reader::{ReadArgs, ReaderSession},
-    render::job_result::FileError,
+    render::run_result::FileError,
     terminal::{json_help, output::Output},
 };
 use protocol::replicated::SnapshotRecord;

@@ -18,7 +18,7 @@ use node_session::{
     command,
     error::{CliError, ErrorCode, Exit},
     options::args::DataArgs,
-    render::job_result::finish,
+    render::run_result::finish,
     terminal::output::{Output, say},
 };
 use protocol::{limits, replicated::cluster_version, time::UnixMillis};

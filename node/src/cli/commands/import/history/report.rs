@@ -7,7 +7,7 @@ use node_host::{
 use node_session::{
     command,
     error::{CliError, ErrorCode, Exit},
-    render::job_result::JobFailure,
+    render::run_result::JobFailure,
     terminal::output::Output,
 };
 use schemars::JsonSchema;

@@ -15,7 +15,7 @@ use node_host::{
 };
 use node_session::{
     error::{CliError, Exit},
-    render::job_result::{note_never_saved, stopped},
+    render::run_result::{note_never_saved, stopped},
     restore::{summary, summary::RestoreStats, target},
     selection::Reporter,
     terminal::{

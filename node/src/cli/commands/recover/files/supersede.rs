@@ -7,7 +7,7 @@ use std::sync::Arc;
 use actors_client::Reader as _;
 use env::run_blocking;
 use node_host::human;
-use node_session::{error::CliError, render::job_result, restore::summary};
+use node_session::{error::CliError, render::run_result, restore::summary};
 use protocol::{ids::SnapshotId, replicated::SnapshotRecord};
 use repo::{Change, Kind, Overwrite, Region, RestoreOutcome, Superseded, Withdrawal};
 
@@ -57,7 +57,7 @@ impl Files<'_> {
             ));
         }
         summary::finish(&outcome, self.output);
-        job_result::finish(&problems, "could not be removed", self.output);
+        run_result::finish(&problems, "could not be removed", self.output);
         Ok(is_compared && outcome.problems.count + problems.count == 0)
     }
 

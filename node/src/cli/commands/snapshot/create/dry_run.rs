@@ -12,7 +12,7 @@ use node_host::{
 use node_session::{
     error::{CliError, ErrorCode, Exit},
     render::{
-        job_result::{FileError, JobFailure, finish, stopped},
+        run_result::{FileError, JobFailure, finish, stopped},
         json_lines::json_line,
     },
     terminal::output::{Output, line},

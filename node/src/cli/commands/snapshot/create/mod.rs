@@ -30,7 +30,7 @@ use node_session::{
         value_parsers::{job_name, label},
     },
     render::{
-        job_result::{FileError, JobFailure, stopped},
+        run_result::{FileError, JobFailure, stopped},
         policy_text,
     },
     settings::units::{duration, size},

@@ -1,12 +1,12 @@
 //! Lists the problems of a backup: the files that it lacks, and those that it stored while they changed.
 
-use node_session::{render::job_result, terminal::output::Output};
+use node_session::{render::run_result, terminal::output::Output};
 use repo::{Problem, Problems};
 
 /// Prints each kind of problem under its own heading.
 pub(super) fn print(problems: &Problems, output: Output) {
     for (group, heading) in &groups(problems) {
-        job_result::finish(group, heading, output);
+        run_result::finish(group, heading, output);
     }
 }
 
